@@ -1,1 +1,4 @@
-"""All replicas of one node as one synchronous object without I/O: events in, effects out."""
+"""Runs all replicas of one node (``replica_manager.py``), and the work that spans their groups.
+
+That work includes membership, leadership, access checks, watches, checkpoints and disk space.
+"""

@@ -1,12 +1,14 @@
 """Authenticates and authorizes requests against the node's replica of the catalog.
 
-The *accounts* are that replica's users, roles and auth settings. An isolated replica may miss a
-revocation. With auth enabled, the node therefore rejects requests after ``STALE_MS_MAX`` without
-contact to the catalog's leader. It still serves status requests. It also serves stale reads of
-groups that have not changed since then, which reveal only data that the user could already read.
+An isolated replica may miss that a permission was revoked. With auth enabled, the node therefore
+rejects requests after ``STALE_MS_MAX`` without contact with the catalog's leader. Its accounts
+(users, roles and auth settings) are then *stale*. The node still serves status requests and calls
+that need only a login. It also serves stale reads of groups that have not changed since then, which
+reveal only data that the user could already read.
 
 An isolated replica may also miss a new user, password or grant. A rejection that may be due to
-outdated accounts therefore has the retryable code UNAVAILABLE.
+outdated accounts therefore has the retryable code UNAVAILABLE. The exception is a request that a
+group's leader denies (see ``Access.authorizer``).
 """
 
 from collections.abc import Mapping
@@ -49,14 +51,15 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 STALE_MS_MAX = 10_000
-"""How long a node uses accounts that it cannot confirm. If ``STALE_TIMEOUTS`` maximum election
-timeouts are longer, they apply instead.
+"""How long a node uses accounts that it cannot confirm. The actual limit is at least
+``STALE_TIMEOUTS`` times the maximum election timeout.
 """
 STALE_TIMEOUTS = 10
 RENEWALS_MAX = 1000
-"""The number of token renewals in one command. A further token is renewed at its next use."""
+"""The most token renewals in one command. The remaining tokens are renewed at their next use."""
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
 
+# The grant covers all keys (`EVERYTHING` in `auth/subjects.py`).
 RESCUE_ROLE = Role(
     name="(rescue)",
     grants=[Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)],
@@ -120,7 +123,7 @@ class Access:
 
     @property
     def is_enforced(self) -> bool:
-        """Whether auth is enabled, or a node that requires TLS does not know yet."""
+        """Whether auth is enabled, or this node requires TLS and does not know the setting yet."""
         accounts = self._accounts
         if accounts is not None and accounts.enabled:
             return True
@@ -160,7 +163,7 @@ class Access:
 
     @property
     def fresh_ms(self) -> int:
-        """The time within which a node with a quorum confirms its accounts."""
+        """The time within which a node confirms its accounts if it can reach a quorum."""
         return max(self._stale_ms_max // STALE_TIMEOUTS, self.config.normal_staleness_ms)
 
     @property
@@ -177,7 +180,7 @@ class Access:
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether the accounts and ``log_time`` are as recent as on any node with a quorum."""
+        """Whether the accounts and ``log_time`` are provably at most ``fresh_ms`` old."""
         return self.is_confirmed_since(self._now - self.fresh_ms)
 
     @property
@@ -202,7 +205,7 @@ class Access:
         self, name: str, token: str, *, allow_expired: bool = False
     ) -> Identity | Error | None:
         """Authenticate a client by its `token`, or else by the `name` in its certificate. Return
-        None if auth is disabled.
+        None if auth is disabled or this node has no accounts.
         """
         accounts = self._accounts
         if accounts is None or not accounts.enabled:
@@ -245,7 +248,6 @@ class Access:
         return NONE_REVOKED if accounts is None else accounts.revoked_certificates
 
     def is_revoked(self, serial: str) -> bool:
-        """Return whether the certificate with this serial number is revoked."""
         return serial in self.revoked_certificates
 
     def is_removed_node(self, name: str) -> bool:
@@ -287,7 +289,7 @@ class Access:
 
     @property
     def can_issue(self) -> bool:
-        """Whether the signing key exists. It is generated shortly after the first user."""
+        """Whether the signing key exists. It is generated after the first user is added."""
         accounts = self._accounts
         return accounts is not None and bool(accounts.state.token_key)
 
@@ -299,7 +301,10 @@ class Access:
         return make_token(accounts, identity, end, is_renewable=is_renewable)
 
     def take_renewals(self, seconds: int) -> list[TokenRenewal]:
-        """Return the due renewals of ``used_tokens``, whose lifetime is `seconds`, and clear it."""
+        """Empty ``used_tokens``, and return the renewals that are due among those tokens.
+
+        `seconds` is the lifetime of a token.
+        """
         accounts = self._accounts
         tokens, self.used_tokens = self.used_tokens, set()
         if accounts is None or self._directory.level < TOKEN_RENEWAL_LEVEL:
@@ -311,7 +316,7 @@ class Access:
         self, identity: Identity | None, *, allow_stale: bool = False
     ) -> Permissions | Error:
         """Return the user's permissions, or an Error if all access is denied. Unless `allow_stale`,
-        a possibly stale catalog is an Error too.
+        stale accounts are an Error too.
         """
         accounts = self._accounts
         has_lost_accounts = accounts is None and self._fresh_at is not None
@@ -412,7 +417,7 @@ class Access:
         return None
 
     def check_revocation(self, name: str, token: str, capability: Capability) -> Error | None:
-        """Return an error if the caller of a running call has lost its login or `capability`.
+        """Return an error if the user of a running call has lost its login or `capability`.
 
         An expired token and stale permissions are accepted, so that a long call can finish.
         """
@@ -427,7 +432,10 @@ class Access:
     def check_capability(
         self, identity: Identity | None, capability: Capability | None
     ) -> Error | None:
-        """Return an error if `identity` lacks `capability`. None accepts any authenticated user."""
+        """Return an error if `identity` lacks `capability`.
+
+        If `capability` is None, any authenticated user is accepted.
+        """
         if not self.is_enforced:
             return None
         # Status requests must still work while the catalog has no leader.

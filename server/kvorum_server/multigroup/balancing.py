@@ -1,7 +1,7 @@
 """Spreads replicas and leaders evenly across the nodes.
 
 With several partitions, the catalog's leader plans moves (see ``placement/planner.py``), and each
-partition's leader transfers leadership to the *preferred leader*, the first voter of its placement.
+partition's leader transfers leadership to the preferred leader.
 
 With one partition, its leader should also lead the catalog, so that only one node of an idle
 cluster sends heartbeats.
@@ -39,9 +39,9 @@ class Balancing:
         self._absent_since: dict[NodeId, int] = {}
         """On the catalog's leader: the tick since which each member has been unreachable."""
         self._healthy_since: dict[GroupId, int] = {}
-        """The tick since which each group's preferred leader has been ready to lead."""
+        """The tick since which each group's successor has been healthy (see :meth:`transfer`)."""
         self._failed_transfers: dict[GroupId, int] = {}
-        """The number of unsuccessful transfers to each group's preferred leader."""
+        """The number of unsuccessful transfers to each group's successor."""
         self._handed_over = 0
         """The tick of the last transfer."""
         self._nodes: tuple[RingNode, ...] = ()
@@ -54,7 +54,6 @@ class Balancing:
         """Why replicas cannot be moved or added; empty if nothing is blocked."""
 
     def tick(self, ticks: int = 1) -> None:
-        """Count `ticks` elapsed ticks."""
         self._ticks += ticks
 
     # --- Catalog leader ---
@@ -135,8 +134,8 @@ class Balancing:
 
         A healthy node is connected, passes ``Fitness.may_lead``, has caught up, has free space, and
         is neither draining nor leaving. The wait keeps a flapping node from taking over each time
-        it returns. The wait doubles after each failed transfer, up to ``DOUBLINGS_MAX`` times. A
-        node transfers one group at a time, because a group rejects commands during its transfer.
+        it returns, and doubles after each failed transfer. A node's transfers are at least
+        ``HAND_OVER_TICKS`` apart, because a group rejects commands during its transfer.
         """
         if not self._is_healthy(successor, replica, catalog):
             self._healthy_since.pop(replica.group, None)

@@ -1,9 +1,9 @@
 """Scheduling of engine flushes, and the actions that wait for them.
 
-Two things need a flush. A *checkpoint* records in the write-ahead log that the state is durable up
-to certain applied indexes, and then compacts the log. A received *snapshot* must be durable before
-it is installed. One flush runs at a time, in a worker thread, and it serves all requests made
-before it started.
+A *checkpoint* flushes the engine, records in the write-ahead log that the state is durable up to
+certain applied indexes, and then compacts the log. A received *snapshot* must be flushed before it
+is installed. A node near its quota flushes to learn the size of its data (``space.py``). One flush
+runs at a time, in a worker thread, and it serves all requests made before it started.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -62,6 +62,7 @@ class Checkpoints:
         self._begun_at: int | None = None
         """When the last checkpoint started. ``_log_bytes`` and ``_log_entries`` count from then."""
         self._is_overdue = False
+        """Whether :meth:`check_logs` has found a log that must be compacted."""
         self._has_rows = False
         self._is_disk_full = self._deletes_are_paused = False
         self._is_requested = False

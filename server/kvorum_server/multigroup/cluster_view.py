@@ -56,7 +56,10 @@ class ClusterView:
         return {member.identity: (member.name, member.address) for member in catalog.members()}
 
     def holders(self, group: GroupId) -> list[NodeId]:
-        """Return the nodes that are known to hold `group`, with the preferred leader first."""
+        """Return the nodes that are known to hold `group`, in the order of its placement.
+
+        Nodes that are leaving the group come last.
+        """
         catalog = self._last_known()
         placement = None if catalog is None else catalog.roster.placements.get(group)
         if catalog is None or placement is None:

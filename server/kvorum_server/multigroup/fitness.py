@@ -1,11 +1,11 @@
 """Moves leadership away from a node with a slow disk, a broken link or stale accounts.
 
-Heartbeats need neither a disk nor more than a quorum, so no election replaces such a leader. Nodes
-therefore exchange ``FitnessReport`` messages. Leadership moves only to a node of a strictly better
-``rank``, and balancing never moves it to a worse one, so it cannot move in circles.
+Such a leader can still exchange heartbeats with a quorum, so no election replaces it. Nodes
+therefore exchange ``FitnessReport`` messages. This module transfers leadership only to a node of a
+strictly better ``rank``, and ``balancing.py`` never to a worse one, so leadership cannot move in
+circles.
 
-A node has a *link* to each peer whose reports it receives. The *accounts* are the users and
-roles in the catalog.
+A node has a *link* to each peer whose reports it receives. ``access.py`` explains stale accounts.
 """
 
 from collections.abc import Collection, Mapping
@@ -36,8 +36,9 @@ HUNG_MS: Final = 5000
 """The duration of a sync from which a slow disk counts as hung."""
 
 CONNECT_TIMEOUTS: Final = 5
-"""The election timeouts for which a peer's new link is no reason to hand over. A node that starts
-does not connect to all peers at the same time, so some peers briefly have more links than others.
+"""The number of election timeouts that must pass after a peer gains a link, before its links can
+justify a transfer. A node that starts does not connect to all peers at the same time, so some peers
+briefly have more links than others.
 """
 
 
@@ -65,7 +66,9 @@ class Fitness:
         self._expires_at: dict[NodeId, int] = {}
         """The tick at which each report expires. Ticks do not advance while this node is paused."""
         self._ticks = self._send_at = self._fast_at = 0
-        """``_fast_at`` is the last tick with a fast disk. ``_send_at`` is in milliseconds."""
+        """``_fast_at`` is the last tick with a fast disk. ``_send_at`` is the time of the next
+        report, in milliseconds.
+        """
         self._links_count_at: dict[NodeId, int] = {}
         """The tick from which each peer's links count (see ``CONNECT_TIMEOUTS``)."""
         self._had_slow_disk = False
@@ -86,7 +89,10 @@ class Fitness:
         self._expires_at[peer] = ticks + report.valid_ms // self._config.tick_ms
 
     def update(self, ticks: int, sync_ticks: int, lacks_accounts: bool) -> None:
-        """Drop the reports of silent peers, and renew this node's own report."""
+        """Drop the reports of silent peers, and renew this node's own report.
+
+        `ticks` is the current tick, and `sync_ticks` the duration of the log's latest sync.
+        """
         self._ticks = ticks
         for peer, expires_at in list(self._expires_at.items()):
             if expires_at < ticks or peer not in self._peers:
@@ -133,8 +139,10 @@ class Fitness:
             replica.is_outpaced = stays_slow and not consensus.peers_are_slow
 
     def _peers_are_slow(self, replica: Replica) -> bool:
-        """Return whether every quorum of the other voters includes a slow voter that is not
-        ``FASTER`` times as fast as this node. Return False if there is no such voter.
+        """Return whether the other voters cannot form a quorum without a comparably slow voter.
+
+        A slow voter is comparably slow unless it is at least ``FASTER`` times as fast as this node.
+        Return False if there is no such voter.
         """
         configuration = replica.consensus.configuration
         others = configuration.all_voters() - {replica.replica}
@@ -146,7 +154,10 @@ class Fitness:
         return bool(slow) and not can_serve(configuration, others - slow)
 
     def _quorum_ms(self, replica: Replica) -> int:
-        """Return the slowest sync of a peer in the fastest quorum that can elect `replica`."""
+        """Return how long `replica` would have to wait for slow peers to sync their votes.
+
+        The result is 0 if the fast peers can elect `replica`, or if too few peers send reports.
+        """
         configuration = replica.consensus.configuration
         voters = {replica.replica}
         slowest = 0
@@ -206,7 +217,9 @@ class Fitness:
         }
 
     def may_lead(self, peer: NodeId) -> bool:
-        """Return whether `peer` is not known to be a slow or a worse leader than this node."""
+        """Return False if `peer` is slow, is on ``Probation`` or has a worse ``rank`` than this
+        node. A peer without a report may lead.
+        """
         report = self._reports.get(peer)
         if report is None:
             return True
@@ -236,7 +249,8 @@ class Fitness:
             since = self._outranked_since[replica.group] = earlier.get(replica.group, self._ticks)
             if self._ticks - since < self._config.election_ticks_max:
                 continue
-            # A slow disk alone is not a reason until the peers have proven to be faster.
+            # Unless it hangs, a slow disk alone is not a reason until the peers have proven to be
+            # faster.
             has_reason = is_outpaced or self.is_hung or self.own.lacks_accounts
             if self.own.is_slow and not has_reason:
                 continue

@@ -38,7 +38,7 @@ HOPS_MAX = 3
 """The number of nodes that one call tries in order to reach the leader."""
 
 RETRY_TICKS_MIN = 20
-"""The minimum wait before a retry. The actual wait adapts to twice the response time."""
+"""The minimum wait before an unanswered call is retried (see ``_adapt_retry_interval``)."""
 
 EARLY_RETRIES_MAX = 32
 """The number of dropped calls to one group that are retried at the next tick. Further calls wait
@@ -46,7 +46,7 @@ for the retry interval, because a group without a leader rejects them all again.
 """
 
 CALL_TIMEOUT_TICKS = 120
-"""The age at which a call is forgotten. Long election timeouts extend it.
+"""The age at which a call is forgotten. The actual limit is at least three election timeouts.
 
 This is longer than ``RETRY_TICKS_MIN`` because a response can take two round trips on a slow
 network: one to the leader, and one from the leader to its followers.
@@ -72,6 +72,7 @@ class GroupRequest:
     deferred: bytes = b""
     """The ``DeferredRequest.name`` of the call, or empty."""
     hops: int = 0
+    """The number of times that the call has been sent."""
     is_overdue: bool = False
     """Whether the retry interval has passed without a response."""
 
@@ -139,7 +140,10 @@ class GroupRequests:
         on_result: ResultCallback | None = None,
         deferred: bytes = b"",
     ) -> None:
-        """Send `command` to the leader of `group`. `on_result` gets the result, if one arrives."""
+        """Send `command` to the leader of `group`. `on_result` gets the result, if one arrives.
+
+        If the call sends a ``DeferredRequest``, `deferred` is the name of that request.
+        """
         self._last_number += 1
         commands = CommandBatch(submissions=[command]).SerializeToString()
         call = self._calls[self._last_number] = GroupRequest(
@@ -187,12 +191,15 @@ class GroupRequests:
             )
 
     def _leader_of(self, group: GroupId) -> NodeId | None:
-        """Return the presumed leader of `group`, or else another connected holder, or None."""
+        """Return the presumed leader of `group`, or else a peer that holds the group, or None."""
         leader = self._directory.leader_of(group) or self._leaders.get(group)
         return leader or self._holder(group, self._identity)
 
     def _holder(self, group: GroupId, tried: NodeId) -> NodeId | None:
-        """Return a connected holder of `group` other than `tried`. Successive calls rotate."""
+        """Return a connected peer other than `tried` that holds `group`, or None.
+
+        The choice varies with the call number, so that retries reach different nodes.
+        """
         holders = self._directory.holders(group)
         reachable = [holder for holder in holders if holder != tried and holder in self._peers]
         return reachable[self._last_number % len(reachable)] if reachable else None

@@ -1,11 +1,11 @@
 """Chooses the next leader of a group and transfers leadership to it (Raft thesis, 3.10).
 
-A node transfers leadership in these cases:
+A node uses this module in these cases:
 
 - It is shutting down.
 - Its disk is full.
 - Its replica of the catalog is missing or rebuilding.
-- Another node is fitter (see ``fitness.py``).
+- Another node has a faster disk or better connections (see ``fitness.py``).
 - An operator requests the transfer.
 - Another node should lead so that the load is balanced (see ``balancing.py``).
 """

@@ -4,8 +4,10 @@ The node moves the configuration of each group that it leads towards the catalog
 reports the result, and deletes its removed replicas. Reports go to the catalog's leader (see
 ``group_requests.py``), and are retried until the catalog shows their effect.
 
-The same periodic check also balances leaders, releases the leases of removed users, and updates the
-catalog's feature level, limits, tokens and backup times.
+The same periodic check also balances replicas and leaders, and ends the sessions and leases of
+removed users. In the catalog, it updates this node's entry, the feature level, the limits, the
+tokens and the backup times. This module also checks whether a node can be removed, and whether auth
+can be enabled.
 """
 
 from collections.abc import Collection, Sequence
@@ -56,7 +58,7 @@ from kvorum_server.types import (
 )
 
 ORPHAN_TIMEOUTS = 30
-"""Election timeouts without leader contact after which a learner assumes that it was removed."""
+"""Election timeouts without leader contact after which a partition's learner may be deleted."""
 
 REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
 """The ticks between checks of all groups, which also resend missing reports.
@@ -115,7 +117,7 @@ class MembershipManager:
         self._seen: dict[GroupId, Configuration] = {}
         """Each replica's applied configuration at the last membership check."""
         self._is_releasing = False
-        """Whether removed users may have further sessions or leases to release."""
+        """Whether removed users may have further sessions or leases to end."""
         self._settled: set[GroupId] = set()
         """Groups that needed no action at the last check. They are checked less often."""
         self._up_to_date: dict[GroupId, tuple[Configuration, int]] = {}
@@ -145,7 +147,8 @@ class MembershipManager:
                 renewals = RenewTokens(renewals=self.token_renewals)
                 self.token_renewals = []
                 self.call(Submission(renew_tokens=renewals), outbox)
-        # Between checks, continue releasing whenever all committed entries have been applied.
+        # Between checks, continue with the removed users whenever all committed entries have been
+        # applied.
         continues_release = self._is_releasing and not any(
             replica.has_backlog for replica in self._replicas.by_group.values()
         )
@@ -218,7 +221,7 @@ class MembershipManager:
             self._settled.add(replica.group)
             replica.waiting_for = ""
             return
-        # The planner moves only partitions, and only if there are several.
+        # `placement/planner.py` moves only partitions, and only if there are several.
         is_moving = catalog.roster.is_spread and replica.group != CATALOG_GROUP
         able = replica.consensus.with_state().intersection(self._alive(replica))
         step = next_step(
@@ -293,7 +296,9 @@ class MembershipManager:
                 )
 
     def _report(self, replica: Replica, outbox: Outbox) -> None:
-        """Send the configuration of `replica` to the catalog, unless it is known or joint."""
+        """Report the applied configuration of `replica` to the catalog, unless the catalog already
+        has it or it is a joint configuration.
+        """
         catalog = self._directory.catalog
         index = replica.applied_configuration_index
         configuration = replica.applied_configuration
@@ -415,8 +420,8 @@ class MembershipManager:
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create an empty learner for a leader's first message to it, after deleting any older
-        replica of the group. All replicas except those of a new cluster are created here.
+        """Create the replica to which a leader has sent `envelope`, as an empty learner. Delete any
+        older replica of the group first.
 
         Return None unless `envelope` holds an append, a heartbeat or a snapshot chunk, and this
         node is in a cluster.

@@ -11,21 +11,21 @@ from kvorum_server.types import Contact, NodeId
 
 
 class PlaintextPeers:
-    """The value that each peer reported when it last connected."""
+    """Whether each peer accepted plaintext when it last connected."""
 
     def __init__(self) -> None:
         self._accepts: dict[NodeId, bool | None] = {}
         """None for a peer whose release does not report the value."""
 
     def connected(self, event: PeerConnected) -> None:
-        """Record the peer's value."""
         # The value stays current: a peer must restart to change it, and then connects again.
         self._accepts[event.peer] = event.accepts_plaintext
 
     def obstacle(self, members: Iterable[Contact]) -> str | None:
         """Return a message about the first of `members` that may accept plaintext, or None."""
         for member in members:
-            # This node and members that never connected are checked by `auth_obstacle`.
+            # This node and members that never connected are checked by
+            # `MembershipManager.auth_obstacle`.
             accepts = self._accepts.get(member.identity, False)
             if accepts is None:
                 return (

@@ -11,8 +11,8 @@ from kvorum_server.replica.replica import Replica
 def follow_limits(catalog: CatalogMachine, replicas: Iterable[Replica]) -> Submission | None:
     """Propose the catalog's limits in the partitions that this node leads.
 
-    Return a command for the catalog if a partition has higher limits. After a forced recovery, the
-    catalog may have lost a raise.
+    Return a command for the catalog if a partition has higher limits. That can happen after
+    ``recover --force-new-cluster``, if the catalog has lost the entry that raised them.
     """
     wanted = limits_of(catalog.config)
     lost = {}

@@ -4,9 +4,9 @@ A *run* deletes the compacted history, takes a checkpoint and rewrites the engin
 starts one on request, if it exceeds its quota, or if deleted rows fill much of its files.
 
 A leader sends neither entries nor snapshots to a full disk while the other replicas form a quorum,
-so such a follower cannot receive the deletes that would free it. It is *stranded*. On an operator's
-request it discards its outdated state and is rebuilt from a snapshot. It keeps its log and its
-vote, as after corruption.
+so a follower with a full disk cannot receive the deletes that would free space. That follower is
+*stranded*. On an operator's request it discards its outdated state and is rebuilt from a snapshot.
+It keeps its log and its vote, as after corruption.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -22,7 +22,6 @@ from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import CATALOG_GROUP
 
 STRANDED_MS = 3000
-"""The minimum of ``stranded_ms``."""
 
 CATCH_UP_MS = 30_000
 """How long a request waits for the replicas to apply a compaction, or to discard their state."""
@@ -34,7 +33,9 @@ CHECK_MS = 900
 """The minimum interval between the checks that start a run automatically."""
 
 BATCH_MS = 10
-"""The mean interval between the additional batches of history that a reclaim deletes."""
+"""The mean interval between the batches of compacted history that a reclaim deletes. They are in
+addition to the one batch per tick of ``DiskSpace.maintain``.
+"""
 
 NO_SPACE = (
     "the disk has too little free space to rewrite the database files; add disk space or delete "
@@ -185,8 +186,9 @@ class Reclaims:
 
     def _find_stranded(self) -> Generator[None, None, list[Replica]]:
         """Observe the followers for several election timeouts, and return the stranded ones."""
-        # A replica must stay stranded for a whole election timeout, so that it notices a failed
-        # leader first. Count ticks, because the clock also advances while the process is paused.
+        # A replica must stay stranded for a whole election timeout, because its leader may have
+        # failed without the replica knowing yet. Count ticks, because the clock also advances while
+        # the process is paused.
         config = self._config
         timeout = config.election_ticks_max
         ticks_min = stranded_ms(config) // config.tick_ms + timeout
@@ -205,7 +207,9 @@ class Reclaims:
             ]
             since = {position: since.get(position, tick) for position in found}
             stranded = [replica for (replica, _), start in since.items() if tick - start >= timeout]
-            # A follower can fall behind during the wait, when the other nodes have freed space.
+            # A follower can fall behind during the wait, when the other nodes have freed space. So
+            # wait up to three times `ticks_min` while a partition's follower has a leader, but is
+            # neither fresh nor stranded.
             if tick >= ticks_min and all(
                 replica in stranded
                 or replica.group == CATALOG_GROUP
@@ -217,7 +221,11 @@ class Reclaims:
         return stranded
 
     def _catch_up(self, request: ReclaimRequested) -> Steps:
-        """Wait until the replicas have applied the compactions of `request`."""
+        """Wait until the replicas have compacted their history up to ``request.revisions``.
+
+        If the disk is full and `request` permits a rewrite, first free space with a run, and
+        discard the states of stranded replicas.
+        """
         deadline = self._now + CATCH_UP_MS
         has_run = False
         while True:

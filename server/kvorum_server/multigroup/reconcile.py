@@ -2,7 +2,7 @@
 
 A group's placement has a *seat* for each node that should hold a replica. The leader compares the
 placement with the group's configuration and takes one step at a time, which is one log entry. A
-blocked change has a one-line reason, shown by ``status``.
+blocked change has a one-line reason, shown by ``kvorum status``.
 
 A voter cannot be demoted to a learner in one step. It is removed and added again with a new id.
 """
@@ -17,7 +17,9 @@ from kvorum_server.types import Configuration, Member, NodeId, ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The next ``configuration`` to append, or the reason why the change is ``waiting``."""
+    """The next ``configuration`` to append, or the reason why the change is ``waiting``. Neither is
+    set if there is nothing to do.
+    """
 
     configuration: Configuration | None = None
     waiting: str = ""
@@ -124,7 +126,7 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """Return a joint configuration that promotes ready learners and drops unwanted voters."""
+    """Return the step that promotes ready learners and drops unwanted voters, if possible."""
 
     def seat_of(replica: ReplicaId) -> Seat | None:
         return seats.get(configuration.identity_of(replica) or 0)

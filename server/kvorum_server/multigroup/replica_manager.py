@@ -1,6 +1,7 @@
-"""All replicas of a node, as a deterministic state machine without sockets, disk I/O or a clock.
+"""All replicas of a node, as a deterministic state machine.
 
-The main entry point is ``effects = manager.turn(now, events)``. One such call is a *turn*.
+The main entry point is ``effects = manager.turn(now, events)``. The manager reads and writes the
+engine, and leaves all other I/O to its caller.
 """
 
 from collections.abc import Callable, Sequence
@@ -86,8 +87,8 @@ class NodeRandomness(Randomness, SecretSource, Protocol):
 class ReplicaManager:
     """Runs all replicas of one node.
 
-    Only ``turn``, ``skip_ticks``, ``moved_to``, ``record_backups`` and ``renew_tokens`` change its
-    state. The other public methods and properties are read-only.
+    Of its public methods, only ``turn``, ``skip_ticks``, ``moved_to``, ``record_backups`` and
+    ``renew_tokens`` change its state.
     """
 
     def __init__(
@@ -218,7 +219,7 @@ class ReplicaManager:
         `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` and
         `waited` are used only for metrics: `moment` is the same time in fractional seconds, and
         `waited` is the number of seconds for which the first event was queued. `wall_us` is the
-        Unix time in microseconds, which only dates revisions.
+        Unix time in microseconds, which is only stored as the time of new revisions.
 
         Each call has these steps:
 
@@ -312,14 +313,15 @@ class ReplicaManager:
         """
         # Applying a large entry takes milliseconds, so let the node send its messages and write its
         # log records first. A follower also waits until its own log write is durable, because the
-        # leader is waiting for the follower's acknowledgement of that write.
+        # leader is waiting for the follower's acknowledgement of that write. A follower with
+        # pending reads skips that second wait. `postpone_backlog` limits both delays.
         has_output = bool(outbox.records or outbox.urgent or outbox.messages)
         applying = []
         for replica in self._active.values():
             if replica.has_due_backlog:
                 must_delay_apply = has_output or self._must_delay_apply(replica)
                 # While the storage engine has too many unflushed rows, a follower applies nothing.
-                # A leader keeps applying, and rejects new client requests instead.
+                # A leader keeps applying, and rejects new commands instead.
                 if self.space.status.engine_is_behind and not replica.is_leader:
                     continue
                 if not must_delay_apply or not replica.postpone_backlog():
@@ -622,12 +624,13 @@ class ReplicaManager:
             hand_over(self._activate(replica), peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Append a timestamp to each partition's log, so that a restart does not extend leases."""
+        """Append a timestamp to the logs that need one, so that a restart extends no lease."""
         # After all nodes restart, the log time resumes from the last entry in the leader's log. If
         # that entry were 10 seconds older than the shutdown, leases would last 10 seconds longer.
         for replica in self._activate_all():
             status = replica.machine.status()
-            # See IDLE_TIMESTAMP_INTERVAL_MS for a partition without leases.
+            # Without leases, undo still needs the log time: see IDLE_TIMESTAMP_INTERVAL_MS in
+            # `kv/sessions/lease.py`.
             is_stale = replica.log_time - status.log_time >= TIMESTAMP_INTERVAL_MS
             has_old_writes = status.revision > 1 and is_stale  # an empty partition is at 1
             is_needed = status.leases > 0 or has_old_writes
@@ -655,7 +658,8 @@ class ReplicaManager:
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
         replica.transfers.catch_ups.produce(outbox)
-        # Without a majority hash, this state may be the corrupt one, so it must not be copied.
+        # If the replicas' hashes differ and none has a majority, this state may be the corrupt one,
+        # so it must not be copied.
         if not replica.state_check.lacks_majority:
             replica.transfers.produce(outbox)
         receiver = replica.transfers.arrived()
@@ -690,14 +694,11 @@ class ReplicaManager:
 
     @property
     def leads(self) -> bool:
-        """Whether any replica of this node is a leader."""
         return any(replica.is_leader for replica in self.replicas.values())
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether the timestamp entries requested at shutdown are on this node's disk. They
-        preserve the remaining TTLs of leases across a restart.
-        """
+        """Whether the timestamp entries requested at shutdown are on this node's disk."""
         if self._log_time_at_stop and self._writes:
             return False
         return all(

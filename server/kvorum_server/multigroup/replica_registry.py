@@ -55,6 +55,9 @@ from kvorum_server.types import (
 class ReplicaRegistry:
     """The replicas of one node. ``retired`` has each group's last removed replica id, so that a
     delayed message cannot create that replica again.
+
+    `leader_address` returns the address of a group's leader. The other callbacks are passed to
+    ``CatalogMachine``.
     """
 
     def __init__(
@@ -108,7 +111,7 @@ class ReplicaRegistry:
         self.config = with_cluster_settings(self.config, bootstrap)
 
     def add(self, recovered: RecoveredReplica) -> Replica:
-        """Create and register a replica from the log's contents at startup.
+        """Assemble and register the replica that `recovered` describes.
 
         Raise StateDamaged if its state is older than its checkpoint, and WalDamage if it has
         applied an entry that the log lacks.
@@ -172,13 +175,12 @@ class ReplicaRegistry:
     def create(
         self, group: GroupId, replica: ReplicaId, configuration: Configuration, outbox: Outbox
     ) -> Replica:
-        """Create an empty replica. The node must not have one of `group`, and the id `replica` must
-        exceed all that it has removed.
+        """Create an empty replica. The node must not hold `group`, and `replica` must exceed the id
+        of every replica of that group that the node has removed.
         """
         assert group not in self.by_group, "the node already has a replica of this group"
         assert replica > self.retired.get(group, 0), "a removed replica never comes back"
-        # This runs at bootstrap, or when a leader first contacts a new replica. In the second case,
-        # `configuration` makes the replica a learner, which grants no votes.
+        # Except at bootstrap, `configuration` makes the replica a learner, which grants no votes.
         space = self._new_space()
         outbox.records.append(ReplicaCreated(group, replica, space, configuration))
         return self.add(

@@ -1,4 +1,4 @@
-"""The policy for a node's disk space: reserve, quota, retention, cleanup and delete pacing.
+"""The policy for a node's disk space: when writes stop, and how much old data is kept.
 
 ``DiskSpace`` takes one measurement per tick and publishes it as an immutable ``SpaceStatus``.
 ``kv/commands/space_admission.py`` decides which commands may run when space is short, and
@@ -44,15 +44,13 @@ byte.
 
 UNDO_VOLUME_PERCENT = 5
 UNDO_QUOTA_PERCENT = 10
-"""The *undo budget* is the size of the history that a node keeps for undo. It is limited to these
-shares of the volume and of the quota.
-"""
+"""The undo budget is limited to these shares of the volume and of the quota."""
 
 UNDO_END_PERCENT = 80
 """The use of the quota at which the undo budget reaches 0, well before writes are rejected."""
 
 SHARE_MS = 250
-"""The minimum interval between two divisions of the undo budget."""
+"""The minimum interval at which the undo budget is recomputed and divided among the partitions."""
 
 SHORTAGE_MS = 10_000
 """How long space must stay short before the undo budget shrinks. The delay exists because discarded
@@ -84,7 +82,7 @@ class DiskSpace:
         """The group that ``clean`` visited last, so that the groups take turns."""
         self._next_flush_at = self._next_share_at = 0
         self._spare_readings: deque[tuple[int, int]] = deque()
-        """The times and the spare bytes of the last ``SHORTAGE_MS``."""
+        """The (time, free bytes above ``resume_bytes``) pairs of the last ``SHORTAGE_MS``."""
         self._full_since: dict[GroupId, int] = {}
         """The time since which full disks have blocked the writes of each group."""
 
@@ -98,8 +96,9 @@ class DiskSpace:
         free_bytes = tick.free_bytes
         reserve = self._config.disk_reserve_bytes
         resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
-        # `free_bytes` excludes the retained segments. If they may use only as much as is still
-        # spare, they use at most half of the space that would be spare without them.
+        # The space above `resume` is spare. The segments that are retained for lagging followers
+        # have already lowered `free_bytes`, so this limit gives them half of the space that would
+        # be spare without them.
         retention_bytes = min(self._config.log_retention_bytes, max(0, free_bytes - resume))
         self.status = SpaceStatus(
             # A disk without any free space is full even if the reserve is 0.
@@ -118,7 +117,8 @@ class DiskSpace:
     def _undo_budget(self, now: int, volume_bytes: int) -> int:
         readings = self._spare_readings
         if not readings:
-            # A shortage at startup may have just begun, so assume that the whole budget fitted.
+            # A shortage at startup may have just begun, so assume that the whole budget fitted. The
+            # budget is at most half of the spare space, hence the factor 2.
             readings.append((now, 2 * self._config.undo_bytes_max))
         readings.append((now, self.status.free_bytes - self.status.resume_bytes))
         while readings[0][0] < now - SHORTAGE_MS:
@@ -134,7 +134,10 @@ class DiskSpace:
         return max(0, min(limits))
 
     def _share_undo_budget(self, now: int, budget_bytes: int) -> None:
-        """Give each partition an equal share, plus a share of what smaller histories leave."""
+        """Give each partition an equal share, plus a share of what smaller histories leave.
+
+        A partition gets nothing once full disks have blocked its writes for ``SHORTAGE_MS``.
+        """
         histories = [
             (replica.machine.undo_history, replica)
             for replica in self.replicas.values()

@@ -7,10 +7,10 @@ from typing import Final
 from kvorum_server.config import Config
 
 WINDOW_TIMEOUTS: Final = 5
-"""The election timeouts for which a stall of this node's disk is remembered."""
+"""The number of election timeouts for which a stall of this node's disk is remembered."""
 
 STALLED_PERCENT: Final = 30
-"""The share of that window from which repeated stalls count as one slow period."""
+"""If two or more stalls fill this share of that time, the disk counts as slow between them too."""
 
 PROBATION_TIMEOUTS: Final = 4
 PROBATION_TIMEOUTS_MAX: Final = 300
@@ -38,7 +38,7 @@ class RecentStalls:
         rate the disk.
 
         A few fast syncs between frequent stalls do not make a disk fit to lead, so the result is
-        then at least that of the mildest stall.
+        then at least the longest sync of the mildest stall.
         """
         stalls = self._stalls
         was_stalled = self._is_stalled
@@ -74,7 +74,7 @@ class Probation:
         self._length = 0
 
     def observe(self, now: int, is_slow: bool) -> None:
-        """Record a report of the peer."""
+        """Record whether the peer's latest ``FitnessReport`` shows a slow disk."""
         slow_since = self._slow_since
         if is_slow:
             self._slow_since = now if slow_since is None else slow_since

@@ -3,8 +3,9 @@
 Most ticks of an idle node only advance counters, but each wake-up costs CPU time. The node
 therefore sleeps until its next deadline and adds the skipped ticks to the counters afterwards.
 
-All conditions for skipping are in this module. Work that is driven by ticks must be listed here, or
-it is delayed until the next heartbeat.
+Work that is driven by ticks must prevent skipping, or it is delayed until the node wakes up. The
+conditions for replicas are in this module. ``ReplicaManager.skippable_ticks`` and ``NodeCore`` add
+those for the whole node.
 """
 
 from collections.abc import Collection
@@ -36,8 +37,8 @@ class TickSkipper:
         self._group_requests = group_requests
         self._writes = writes
         self._skipped_max = 2 * config.heartbeat_ticks + 1
-        """The longest sleep of a node that leads no group. It exceeds the heartbeat interval of an
-        idle leader, which is doubled, so a heartbeat normally ends the sleep first.
+        """The longest sleep of a node that leads no group. Even an idle leader sends heartbeats at
+        least every ``2 * heartbeat_ticks``, so a heartbeat normally ends the sleep first.
         """
         # Checking all replicas for work after every event would be too slow. They are all checked
         # only when a tick runs. Between ticks, only the replicas that handle an event are checked.

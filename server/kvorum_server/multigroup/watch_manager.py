@@ -59,10 +59,10 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return (position, watch id): this connection's watches on `group`, up to that id, have
-        received all events before the position, which is at most `end`.
+        """Return the (position, watch id) for a progress notification about `group`.
 
-        Watches that were created after the position are left out.
+        All of this connection's watches on `group` with an id up to that one have received every
+        event before the position. The position is at most `end`.
         """
         watches = [
             watch for watched_group, watch in self.watches.values() if watched_group == group
@@ -280,6 +280,7 @@ class WatchManager:
             changes = self._changes(group)
             if changes is None or self._must_move_watches(group, now):
                 self._end(group, outbox)
+            # A machine is `unfinished` during a sweep, whose events are not complete yet.
             elif watches.members and not self._replicas[group].machine.unfinished:
                 self._advance(group, watches, changes, outbox)
             if not watches.members:
@@ -319,9 +320,11 @@ class WatchManager:
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
     def _must_move_watches(self, group: GroupId, now: int) -> bool:
-        """Return whether the replica was last known to be current more than
-        ``watch_silence_ms_max`` ago, or has a slow disk. Its watches must then move, or their
-        clients would conclude that nothing has changed.
+        """Return whether the watches of `group` must resume on another node.
+
+        That is the case if the replica has not been current for twice ``watch_lag_ms_max``, or is a
+        follower whose disk is much slower than those of its peers. Clients would otherwise conclude
+        that nothing has changed.
         """
         lag_ms_max = self._config.watch_lag_ms_max
         replica = self._replicas[group]
@@ -339,7 +342,7 @@ class WatchManager:
         if replica.is_current(lag_ms_max):
             self._fresh_at[group] = now
             return False
-        # `watch_lag_ms_max` is normally half of `watch_silence_ms_max`.
+        # This limit normally equals `watch_silence_ms_max`.
         return elapsed > 2 * lag_ms_max
 
     def _advance(

@@ -43,7 +43,10 @@ class Writes:
         return bool(self._in_flight)
 
     def begin(self, outbox: Outbox) -> Write | None:
-        """Return the write for the records in `outbox`, if any, and hold what depends on it."""
+        """Return the write for the records in `outbox`, or None if there are none.
+
+        The messages and callbacks in `outbox` that need a sync are held until :meth:`confirm`.
+        """
         if outbox.records:
             self._last += 1
             self._in_flight.append(PendingWrite(self._last, outbox.held, outbox.when_durable))
