@@ -131,6 +131,15 @@ class Owner:
         task = self._task()
         return task is None or task.done()
 
+    def has_delegated_to(self, caller: "Owner") -> bool:
+        """Return whether this owner awaits the task of `caller`, which runs only an SDK call.
+
+        `asyncio.shield`, `gather` and, before Python 3.12, `wait_for` create such tasks.
+        """
+        if self._task is None or caller._task is None or caller.functions:
+            return False
+        return getattr(self._task(), "_fut_waiter", None) in _dependent_futures(caller._task())
+
     def is_in_other_pool(self, other: "Owner") -> bool:
         """Return whether both owners were submitted calls, but to different executors."""
         if self._pool_call is None or other._pool_call is None:
@@ -156,6 +165,20 @@ def recorded_in_context(by_owner: Mapping["ref[Owner]", T]) -> list[T]:
     smaller = list(recorded if len(recorded) < len(by_owner) else by_owner)
     owners = sorted(recorded.keys() & smaller, key=lambda owner: recorded[owner])
     return [value for owner in owners if (value := by_owner.get(owner)) is not None]
+
+
+def _dependent_futures(task: object) -> list[object]:
+    """Return `task` and the futures that wrap it, directly or through other futures."""
+    # Before Python 3.14, asyncio has no API for this. Each wrapper adds a done callback that has
+    # the outer future in its closure or, for `wait_for`, in the arguments of a `partial`.
+    futures = [task]
+    for future in futures:
+        for callback, _ in getattr(future, "_callbacks", None) or ():
+            cells = getattr(callback, "__closure__", None) or ()
+            for value in (*gc.get_referents(*cells), *getattr(callback, "args", ())):
+                if isinstance(value, asyncio.Future) and value not in futures:
+                    futures.append(value)
+    return futures
 
 
 def _application_frames() -> list[FrameType]:

@@ -10,6 +10,7 @@ Only the event loop adds and removes holds, but the threads of a blocking client
 
 from collections import deque
 from collections.abc import Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from types import FrameType
 from weakref import ref
@@ -22,8 +23,11 @@ from kvorum._recipes.contender import Contender
 DISOWNED_MAX = 64
 """The number of disowned holds that a client keeps. Their releases may never come."""
 
+_seen_losses: ContextVar[frozenset["ref[Hold]"]] = ContextVar("kvorum losses", default=frozenset())
+"""The lost holds for which `held` has returned False in this context."""
 
-@dataclass(slots=True, eq=False)
+
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class Hold:
     """One successful `acquire` or `with`. A re-entry shares the contender of the outer hold.
 
@@ -31,6 +35,7 @@ class Hold:
         is_block: Whether a `with` block or a decorated call releases the hold.
         is_released: Whether it has been released. A block's hold stays registered until the block
             exits, so that the exit cannot release the hold of another block.
+        is_resumed: Whether the block's owner has released the lock and called `acquire` again.
         disowned_at: The value of `LockState.acquisitions` when `owned` reported the loss, or None.
         successor: The hold that a child task has acquired after a release inside the block.
     """
@@ -41,6 +46,7 @@ class Hold:
     guard: LossGuard
     is_block: bool = False
     is_released: bool = False
+    is_resumed: bool = False
     disowned_at: int | None = None
     successor: "Hold | None" = None
 
@@ -48,6 +54,19 @@ class Hold:
     def is_disowned(self) -> bool:
         """Whether `owned` has reported the loss, after which a release may never come."""
         return self.disowned_at is not None
+
+    @property
+    def is_from_acquire(self) -> bool:
+        """Whether the hold came from `acquire`, so that other threads and tasks may release it."""
+        # After a manual `__enter__` and a `release`, the block may never exit.
+        return self.is_resumed or not self.is_block
+
+    def record_seen_loss(self) -> None:
+        alive = [reference for reference in _seen_losses.get() if reference() is not None]
+        _seen_losses.set(frozenset([*alive, ref(self)]))
+
+    def is_loss_seen(self) -> bool:
+        return ref(self) in _seen_losses.get()
 
     def is_anonymous(self, caller: Owner) -> bool:
         """Return whether `caller` may seem related only because a pool has reused a thread."""
@@ -108,7 +127,7 @@ class LockState:
         included, but only until the next acquisition. If its release never came, it would otherwise
         absorb the release of every later hold.
         """
-        holds = [hold for hold in list(self.holds) if not (hold.is_released or hold.is_block)]
+        holds = [hold for hold in list(self.holds) if hold.is_from_acquire and not hold.is_released]
         return [hold for hold in holds if hold.disowned_at in (None, self.acquisitions)]
 
     def has_rival(self, hold: Hold) -> bool:

@@ -20,8 +20,11 @@ releases the successor's hold. The first rule that applies to a caller decides:
    counted as *unmatched*, and end a valid hold only once they outnumber the lost holds. It gets a
    fence only in the cases that `_borrow` accepts.
 
-There are three special cases:
+There are four special cases:
 
+* A lost hold that is never released *hides* all later holds from unrelated callers. A job that runs
+  `lock.held or lock.try_acquire()` would keep a lock that its later runs cannot use. Such an
+  acquisition therefore fails or waits until the lost hold is released (see `_would_be_hidden`).
 * A block in a generator returns a copy of the `Lock` that is *pinned* to the block's hold. The
   copy's properties describe that hold for every caller.
 * A lost hold is *disowned* once `owned` has reported the loss. Its owner may then acquire the lock
@@ -58,7 +61,7 @@ from kvorum._kv.guard import LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.admission import Admission
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.contender import Contender
+from kvorum._recipes.contender import PAUSE_SECONDS, Contender
 from kvorum._recipes.hold import Hold, LockState, inherited_hold, own_hold
 from kvorum._recipes.lock_decorator import F, decorate_async, decorate_blocking
 from kvorum._recipes.wait_queue import WaitQueue
@@ -142,8 +145,8 @@ class Lock:
             return False
         if hold.contender.is_held:
             return True
-        # A lost hold that is never released hides every later hold from unrelated callers, while
-        # those holds keep other processes out.
+        hold.record_seen_loss()
+        # `_would_be_hidden` does not stop every successor, such as one that was already waiting.
         may_be_forgotten = not hold.is_block and hold.owner.has_ended()
         if may_be_forgotten and self._state.is_holding() and not self._related(Owner.of_caller()):
             warn_application(
@@ -337,9 +340,9 @@ class Lock:
             contender = self._reenter(caller, is_block=is_block)
             if contender is None:
                 if blocking:
-                    contender = await self._wait(caller, timeout)
+                    contender = await self._wait(caller, timeout, is_block=is_block)
                 else:
-                    contender = await self._join(begin=None)
+                    contender = await self._try()
         finally:
             if contender is None:
                 caller.retire()
@@ -386,7 +389,42 @@ class Lock:
             )
         return outer.contender if self._reentrant else None
 
-    async def _wait(self, caller: Owner, timeout: Duration | None) -> Contender | None:
+    def _would_be_hidden(self, *, blocking: bool) -> bool:
+        """Return whether the caller seems to replace a hold without releasing it.
+
+        The new hold cannot take the old one's place, because code that started under the old hold
+        may still be running, and would get the new token.
+        """
+        if self._state.unmatched_releases:  # the old hold may have been released
+            return False
+        for hold in self._state.releasable():
+            # A waiter that has not seen the loss is a separate holder, and must proceed.
+            is_replaced = hold.is_loss_seen() or (not blocking and hold.owner.has_ended())
+            if hold.is_disowned or not is_replaced:
+                continue
+            if not hold.contender.is_held:
+                return True
+            # An exclusive lock is either still taken, or was broken since its last renewal.
+            if self._queue.prefix in self._queue.excluded_by:
+                return True
+        return False
+
+    def _warn_of_unreleased_loss(self) -> None:
+        if not self._state.is_holding():
+            warn_application(
+                f"{self._name} was lost but not released, so this object cannot acquire it again "
+                "yet; use one Lock object for each acquisition"
+            )
+
+    async def _try(self) -> Contender | None:
+        if self._would_be_hidden(blocking=False):
+            self._warn_of_unreleased_loss()
+            return None
+        return await self._join(begin=None)
+
+    async def _wait(
+        self, caller: Owner, timeout: Duration | None, *, is_block: bool
+    ) -> Contender | None:
         waiting = self._queue.prefix, current_owner()
         if waiting in self._client.waiting:
             raise InvalidRequest(
@@ -402,9 +440,19 @@ class Lock:
         self._client.waiting.add(waiting)
         try:
             async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as begin:
+                if not is_block and self._would_be_hidden(blocking=True):
+                    begin()
+                    await self._wait_for_release()
                 return await state.admission.run(self._join, begin, state.is_holding)
         finally:
             self._client.waiting.discard(waiting)
+
+    async def _wait_for_release(self) -> None:
+        self._warn_of_unreleased_loss()
+        # This polls, because `owned` can also end the wait, from any thread.
+        while self._would_be_hidden(blocking=True):
+            self._client.caller.connections.pump()  # raises `ClientClosed` after `close`
+            await asyncio.sleep(PAUSE_SECONDS)
 
     def _warn_of_deadlock(self, caller: Owner) -> None:
         for prefix in self._queue.excluded_by:
@@ -473,15 +521,14 @@ class Lock:
         self._client.caller.connections.check_loop()
         caller = Owner.of_caller()
         related = self._related(caller)
-        acquired = [hold for hold in related if not (hold.is_block or hold.is_disowned)]
+        acquired = [hold for hold in related if hold.is_from_acquire and not hold.is_disowned]
         # An owner ends its `acquire` before its block or its disowned hold. A child task must not
-        # end its parent's block, so only a hold from `acquire` is inherited here.
+        # end its parent's block, unless the parent has made this call and awaits it.
         hold = own_hold(acquired, caller) or own_hold(related, caller)
         if hold is None:
-            hold = inherited_hold(acquired, caller)
+            delegated = [hold for hold in related if hold.owner.has_delegated_to(caller)]
+            hold = inherited_hold(acquired or delegated, caller)
         if hold is not None:
-            if hold.is_block:
-                hold.guard.exit(None)  # a release does not report a loss
             await self._release(hold)
         elif releasable := self._state.releasable():
             # The caller is unrelated, so `match_releases` decides which hold ends, and when.
@@ -525,7 +572,9 @@ class Lock:
 
     def _end(self, hold: Hold) -> None:
         hold.is_released = True
-        if not hold.is_block:
+        if hold.is_block:
+            hold.guard.exit(None)  # a release does not report a loss
+        else:
             self._client.holds.remove(hold)
         hold.contender.depth -= 1
 
@@ -551,6 +600,7 @@ class Lock:
             block.contender = hold.contender
             block.guard = hold.guard
             block.is_released = False
+            block.is_resumed = True
             block.guard.enter()
         elif released:  # `asyncio.wait_for` may run `acquire` in a child task
             released[-1].successor = hold

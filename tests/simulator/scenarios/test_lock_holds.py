@@ -1,11 +1,13 @@
 """Finding the caller's hold among the other holds of a client."""
 
 import asyncio
+import contextvars
 import cProfile
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
+from kvorum import InvalidRequest, LockLost
 from tests.simulator.scenarios.process_cluster import run_client
 
 
@@ -37,18 +39,130 @@ def test_lookup_does_not_visit_the_other_locks_of_the_task(in_generator):
     run_client(measure_in_generator if in_generator else measure, partitions=1)
 
 
-def test_held_warns_if_an_unreleased_loss_hides_the_holder():
+def unrelated(call):
+    return asyncio.create_task(call, context=contextvars.Context())
+
+
+async def lose(kv, lock):
+    await kv.break_lock("job", token=lock.token)
+    await lock.lost.wait()
+
+
+@pytest.mark.parametrize("options", [{"blocking": False}, {"timeout": 1}])
+@pytest.mark.parametrize("is_owner_running", [False, True])
+def test_periodic_job_with_an_unreleased_loss_leaves_the_lock_free(options, is_owner_running):
     async def program(kv):
-        lock = kv.lock("scheduler")
+        lock = kv.lock("job")
 
         async def tick():
-            return lock.held or await lock.try_acquire()
+            return lock.held or await lock.acquire(**options)
 
-        assert await asyncio.create_task(tick())
-        await kv.break_lock("scheduler", token=lock.token)
-        await lock.lost.wait()
-        assert await asyncio.create_task(tick())
+        assert await (tick() if is_owner_running else unrelated(tick()))
+        await lose(kv, lock)
         with pytest.warns(UserWarning, match="lost but not released"):
             assert not await asyncio.create_task(tick())
+        assert not await lock.locked()
+        await lock.release()
+        assert await unrelated(tick())
+        assert lock.held
+        await lock.release()
+
+    run_client(program, partitions=1)
+
+
+def test_try_after_an_unnoticed_break_leaves_the_lock_free():
+    async def program(kv):
+        lock = kv.lock("job")
+        await kv.break_lock("job", token=await unrelated(lock.acquire()))
+        assert not await unrelated(lock.try_acquire())
+        assert not await lock.locked()
+        await lock.release()
+
+    run_client(program, partitions=1)
+
+
+def test_waiter_that_saw_a_loss_proceeds_after_the_release():
+    async def program(kv):
+        lock = kv.lock("job")
+        await unrelated(lock.acquire())
+        await lose(kv, lock)
+        assert not lock.held
+        async with lock:  # a block cannot leave its hold behind, so it does not wait
+            pass
+        with pytest.warns(UserWarning, match="lost but not released"):
+            await asyncio.gather(lock.acquire(timeout=5), lock.release())
+        assert lock.held
+        await lock.release()
+
+    run_client(program, partitions=1)
+
+
+def test_held_warns_if_an_unreleased_loss_hides_the_holder():
+    async def program(kv):
+        lock = kv.lock("job")
+        await unrelated(lock.acquire())
+        await lose(kv, lock)
+        assert not lock.held
+        await unrelated(lock.acquire())
+        with pytest.warns(UserWarning, match="'held' is false"):
+            assert not lock.held
+
+    run_client(program, partitions=1)
+
+
+def wait_for(call):
+    return asyncio.wait_for(call, 5)
+
+
+def wait_for_shield(call):
+    return wait_for(asyncio.shield(call))
+
+
+@pytest.mark.parametrize("wrap", [wait_for, wait_for_shield, asyncio.gather, asyncio.create_task])
+def test_block_releases_through_a_wrapper_but_its_child_task_cannot(wrap):
+    async def program(kv):
+        async def child():
+            with pytest.raises(InvalidRequest, match="'with' block"):
+                await lock.release()
+            with pytest.raises(InvalidRequest, match="'with' block"):
+                await wrap(lock.release())
+
+        async with kv.lock("job") as lock:
+            await asyncio.gather(child())
+            for _ in range(2):
+                await wrap(lock.release())
+                assert not await lock.locked()
+                await wrap(lock.acquire())
+        assert not await lock.locked()
+
+    run_client(program, partitions=1)
+
+
+def test_wrapped_release_of_a_lost_block_keeps_the_successors_lock():
+    async def program(kv):
+        lock = await kv.lock("job").__aenter__()
+        await lose(kv, lock)
+        await unrelated(lock.acquire())
+        await wait_for(lock.release())
+        assert await lock.locked()
+        with pytest.raises(LockLost):
+            await kv.put("k", "late", holding=lock)
+        await unrelated(lock.release())
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("start", [unrelated, asyncio.create_task])
+def test_other_task_releases_an_acquisition_after_a_block_that_never_exits(start):
+    async def program(kv):
+        async def release():
+            await lock.release()
+
+        lock = await kv.lock("job").__aenter__()
+        await lock.release()
+        for _ in range(2):
+            await lock.acquire()
+            await start(release())
+            assert not await lock.locked()
 
     run_client(program, partitions=1)
