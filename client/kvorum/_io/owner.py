@@ -1,6 +1,6 @@
 """Identify the code that acquires, uses or releases a lock.
 
-A thread or task alone does not identify it, for two reasons:
+A thread or task alone does not identify that code, for two reasons:
 
 - A pool's thread serves one request after another. Frameworks give each request its own
   `contextvars` context, so an acquisition is also recorded in the context. `Executor.submit`
@@ -39,7 +39,7 @@ _blocking_caller: ContextVar["Owner | None"] = ContextVar("kvorum caller", defau
 
 
 class _PoolCall(NamedTuple):
-    """A call in a `ThreadPoolExecutor`. The references are weak, so its arguments can be freed."""
+    """A call in a `ThreadPoolExecutor`. Both fields are weak references."""
 
     future: "ref[Future[object]]"
     executor: object
@@ -68,7 +68,7 @@ class Owner:
         self._task = None if task is None else ref(task)
         frames = _application_frames()
         self.functions = [frame.f_code for frame in frames]
-        """The functions that were running, innermost first."""
+        """The running functions from the caller of the SDK outwards; empty if there is none."""
         self.generator = next(filter(_is_generator, frames), None)
         """The frame of the innermost generator that was running, or None."""
         self._pool_call = _pool_call(frames)
@@ -98,7 +98,8 @@ class Owner:
     def record(self) -> None:
         """Record an acquisition of this owner in the current context."""
         recorded = dict(_recorded.get())
-        # A task may hold thousands of locks, so look for retired owners only at powers of two.
+        # A task may hold thousands of locks, so drop retired owners only when the number of
+        # entries is a power of two.
         if len(recorded).bit_count() == 1:
             for reference in list(recorded):
                 owner = reference()
@@ -123,8 +124,8 @@ class Owner:
         return future is None or future.done()
 
     def has_ended(self) -> bool:
-        """Return whether the task, thread or submitted call of this owner has ended."""
-        if self.generator is not None:  # it can be resumed elsewhere
+        """Return whether this owner's task, thread or submitted call is known to have ended."""
+        if self.generator is not None:  # the generator can be resumed elsewhere
             return False
         if self._task is None:
             return self._thread() is None or self.has_left_pool()
@@ -209,7 +210,8 @@ def _pool_call(frames: list[FrameType]) -> _PoolCall | None:
 def _variable(frame: FrameType, name: str) -> Any:
     variables = frame.f_locals
     value = variables.get(name)
-    if type(variables) is dict:  # before Python 3.13, a copy that would keep the values alive
+    # Before Python 3.13, `f_locals` is a copy that the frame caches, which keeps the values alive.
+    if type(variables) is dict:
         variables.clear()
     return value
 

@@ -1,11 +1,10 @@
-"""A hold is one acquisition of a lock. This module decides which hold a caller means.
-
-The module `lock` states the rules and defines the terms.
+"""Track the holds of locks, and find a caller's hold. `lock` defines the rules and the terms.
 
 A `Lock` object that threads or tasks share can have several holds: those of readers or permits,
 re-entries, and lost holds whose blocks are still running. Lists of holds are ordered oldest first.
 
-Only the event loop adds and removes holds, but the threads of a blocking client read them.
+Only the event loop adds and removes holds, but the threads of a blocking client read and disown
+them.
 """
 
 from collections import deque
@@ -33,7 +32,7 @@ class Hold:
 
     Attributes:
         is_block: Whether a `with` block or a decorated call releases the hold.
-        is_released: Whether it has been released. A block's hold stays registered until the block
+        is_released: Whether the hold has ended. A block's hold stays registered until the block
             exits, so that the exit cannot release the hold of another block.
         is_resumed: Whether the block's owner has released the lock and called `acquire` again.
         disowned_at: The value of `LockState.acquisitions` when `owned` reported the loss, or None.
@@ -52,7 +51,6 @@ class Hold:
 
     @property
     def is_disowned(self) -> bool:
-        """Whether `owned` has reported the loss, after which a release may never come."""
         return self.disowned_at is not None
 
     @property
@@ -92,7 +90,9 @@ class LockState:
     """The mutable state of one `Lock` object.
 
     Attributes:
+        prefix: The key prefix of the lock's wait queue.
         guard: The guard that successive holds share, because a program may keep its `lost` event.
+        holds: The registered holds, as an ordered set.
         acquisitions: The number of acquisitions so far, without re-entries.
         unmatched_releases: The releases by unrelated callers whose holds are not known yet.
     """
@@ -113,8 +113,8 @@ class LockState:
     def claimed(self) -> list[Hold]:
         """Return the holds for which an unrelated thread or task may be acting.
 
-        Such a caller gets the oldest. It may work for a holder that has lost the lock, and must
-        neither get a successor's token nor free its lock.
+        Disowned holds count only if there are no others. Their releases may never come, so they
+        would hide later holds permanently.
         """
         unreleased = [hold for hold in list(self.holds) if not hold.is_released]
         owned = [hold for hold in unreleased if not hold.is_disowned]
@@ -200,7 +200,8 @@ class Holds:
     def disown(self, hold: Hold) -> None:
         """Let the owner of a lost hold acquire the lock again without releasing it. Thread-safe.
 
-        The hold stays registered for a while, so that a late release does not free another one.
+        The hold stays registered (see `DISOWNED_MAX`), so that a late release does not end another
+        hold.
         """
         hold.disowned_at = hold.lock.acquisitions
         self._disowned.append(hold)

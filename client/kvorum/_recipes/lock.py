@@ -1,9 +1,8 @@
 """Fair distributed locks, backed by leases.
 
-The first contender in the queue holds the lock (see `wait_queue`). A process that pauses for longer
-than `ttl` may keep acting after its lock has expired. The client therefore reports a loss before
-another client can acquire the lock (see `guard`), and gives every holder a fencing token (see
-`fencing`).
+`wait_queue` decides which contenders hold a lock. A running client reports an expiry before another
+client can acquire the lock (see `_kv.guard`). A process that pauses for longer than `ttl` may keep
+acting after the expiry, so every holder also gets a fencing token (see `fencing`).
 
 A `Lock` is a name and its options. Each acquisition is a *hold* with its own state (see `hold`).
 Threads and tasks can share a `Lock`, so each call must first find the hold that it refers to. The
@@ -27,8 +26,8 @@ There are four special cases:
   acquisition therefore fails or waits until the lost hold is released (see `_would_be_hidden`).
 * A block in a generator returns a copy of the `Lock` that is *pinned* to the block's hold. The
   copy's properties describe that hold for every caller.
-* A lost hold is *disowned* once `owned` has reported the loss. Its owner may then acquire the lock
-  again without a release.
+* A lost hold that does not belong to a block is *disowned* once `owned` has reported the loss. Its
+  owner may then acquire the lock again without a release.
 * A hold is *ambiguous* if a call in a thread pool acquired it, that call has returned, and the
   object has both a lost and a valid hold. The pool's thread may now serve either holder, so rules
   1 and 2 ignore the hold. Only a reentrant lock can still be re-entered from that thread.
@@ -332,7 +331,7 @@ class Lock:
     async def _acquire(
         self, *, blocking: bool = True, timeout: Duration | None = None, is_block: bool = False
     ) -> Hold | None:
-        """Return a new hold of the caller, or None if the lock is taken and not `blocking`."""
+        """Return a new hold of the caller, or None if it would wait and `blocking` is false."""
         self._client.caller.connections.check_process()
         caller = Owner.of_caller()
         contender = None
@@ -372,8 +371,8 @@ class Lock:
         outer = self._own_under(self._queue.prefix, caller)
         if outer is None:
             return None
-        # A lock that is not reentrant joins the wait queue, unless this object has a loss that
-        # `owned` has not reported. That case raises `LockLost` below.
+        # Without `reentrant`, the caller joins the wait queue, unless its hold of this object is
+        # lost and not disowned. That case raises `LockLost` below.
         may_have_unreported_loss = outer.lock is self._state and not outer.is_disowned
         if not (self._reentrant or may_have_unreported_loss):
             return None
@@ -602,7 +601,7 @@ class Lock:
             block.is_released = False
             block.is_resumed = True
             block.guard.enter()
-        elif released:  # `asyncio.wait_for` may run `acquire` in a child task
+        elif released:  # before Python 3.12, `asyncio.wait_for` runs `acquire` in a child task
             released[-1].successor = hold
 
     async def __aexit__(
@@ -699,7 +698,10 @@ class Lock:
         return hold or next(iter(self._state.claimed()), None)
 
     def _borrow(self, caller: Owner) -> Hold | None:
-        """Return the hold with which an unrelated `caller` may write, or raise `LockLost`."""
+        """Return the hold with which an unrelated `caller` may write, or None if there is no hold.
+
+        Raise `LockLost` if the caller may be acting for a different holder.
+        """
         holds = self._state.claimed()
         if not holds:
             return None
@@ -713,7 +715,7 @@ class Lock:
                 f"{self._name} is held by another thread or task, so nothing was written; to write "
                 f"for that holder, {remedy}"
             )
-        # A pool's thread may match by chance, but programs that were written for earlier releases
+        # A pool's thread may match by chance, but programs that were written for kvorum 0.5.0
         # rely on this case. It therefore causes a warning and not an error.
         warn_application(
             f"this thread acquired {self._name} in another context, possibly for another request; "
