@@ -34,7 +34,6 @@ from kvorum_cli.views.output import as_typed, write_note
 FORWARDED_SIGNALS = available_signals(
     "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGUSR1", "SIGUSR2", "SIGWINCH"
 )
-"""Signals that are forwarded to the command."""
 STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGQUIT")
 """The forwarded signals by which the user asks the command to exit."""
 CHILDREN_SECONDS = 5.0

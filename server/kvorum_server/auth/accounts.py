@@ -293,7 +293,6 @@ class AccountTable:
         return self.roles[name]
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the users, roles and auth state are inconsistent."""
         numbers = [user.number for user in self.users.values()]
         assert len(set(numbers)) == len(numbers), "user numbers must be unique"
         assert max(numbers, default=0) <= self.state.last_number, "user numbers are never reused"

@@ -36,7 +36,6 @@ class ClusterCalls:
         self._post = post
 
     async def status(self, request: bytes, context: ServicerContext) -> bytes:
-        """Serve ``Cluster.Status``."""
         try:
             status_request = StatusRequest.FromString(request)
         except DecodeError as error:

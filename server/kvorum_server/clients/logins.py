@@ -92,7 +92,6 @@ class Logins:
         return self._access.config.token_lifetime_ms // 1000
 
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
-        """Serve ``Auth.Login``."""
         try:
             parsed = LoginRequest.FromString(request)
         except DecodeError:
@@ -109,7 +108,6 @@ class Logins:
         return LoginResponse(token=token, seconds=seconds).SerializeToString()
 
     async def who_am_i(self, request: bytes, context: ServicerContext) -> bytes:
-        """Serve ``Auth.WhoAmI``."""
         try:
             parsed = WhoAmIRequest.FromString(request)
         except DecodeError:

@@ -623,7 +623,6 @@ class ConsensusCore:
         return self.log.configuration_at(index)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the internal state is inconsistent."""
         self.log.check_invariants()
         assert self.log.start_index <= self._applied <= self._delivered <= self.commit
         assert self._delivered <= self.log.durable, "only durable entries are delivered"

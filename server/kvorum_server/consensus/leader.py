@@ -319,7 +319,6 @@ class Leader:
         return matched
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the internal state is inconsistent."""
         core = self.core
         assert self.core.state is self
         assert list(self.followers) == sorted(self.followers), "followers must be sorted"

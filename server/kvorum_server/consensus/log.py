@@ -324,7 +324,7 @@ class Log:
         return next(known for at, known in reversed(self._configurations) if at <= index)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the log is inconsistent. For tests: reads the whole log."""
+        """Call this only in tests, because it reads the whole log."""
         assert self.start_index <= self.durable <= self.written <= self.last_index
         assert self.bytes == sum(map(entry_bytes, self._entries))
         index, term, stamp = self.start_index, self.start_term, self.start_stamp

@@ -154,7 +154,6 @@ class Progress:
         self.inflight.clear()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the internal state is inconsistent."""
         assert self.matched < self.next_index
         assert list(self.inflight) == sorted(self.inflight), "requests must be in log order"
         assert not self.inflight or self.state is ProgressState.REPLICATE

@@ -154,8 +154,8 @@ class Gateway:
             LocalRequests, self._node.manager, self._node.sessions, self._own_caller
         )
         client = NodeClient(self._address, dial, identity, self._randomness, open_local)
-        # Set the client's limit above any request that `parse` accepts. The leader then applies the
-        # exact limit, so that the result is the same at every node.
+        # Set the client's limit above any request that `requests.parse` accepts. The leader then
+        # applies the exact limit, so that the result is the same at every node.
         limit = self._node.config.request_bytes_max + 2 * REQUEST_MARGIN_BYTES
         client.caller.dispatcher.allow_request_bytes(limit)
         return client

@@ -166,7 +166,6 @@ class Streams:
             await backend.send_pages(items.pages, source, context, post)
 
     async def watch(self, backend: Backend, message: bytes, context: TaskCall) -> None:
-        """Handle ``Watch``."""
         # Count the call while it may wait for the partition table. Later, `serve_watch` counts it.
         with backend.count_watches(), backend.embedded() as client:
             request = parse(api.WatchRequest, message, backend.config)

@@ -708,7 +708,7 @@ class ReplicaManager:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the state is inconsistent. Do not call this during a turn."""
+        """Do not call this during a turn."""
         assert len(self._overlay) == 0, "the turn left unwritten rows"
         self._writes.check_invariants()
         self._watches.check_invariants()

@@ -53,7 +53,6 @@ class Roster:
 
     @classmethod
     def from_bootstrap(cls, bootstrap: Bootstrap) -> "Roster":
-        """Return the initial roster of the cluster."""
         roster = cls()
         for number, initial in enumerate(bootstrap.members, 1):
             roster.members[initial.identity] = MemberInfo(
@@ -111,7 +110,6 @@ class Roster:
         return min(found, key=lambda member: member.leaving_since, default=None)
 
     def preferred_leader(self, group: GroupId) -> NodeId:
-        """Return the node that should lead `group`."""
         return next(seat.identity for seat in self.placements[group].seats if seat.voter)
 
     def _known(self, name: str) -> MemberInfo:
@@ -501,7 +499,6 @@ class Roster:
     # --- Invariants ---
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the member list and the replica assignments are inconsistent."""
         names = [member.name for member in self._staying()]
         assert len(set(names)) == len(names), "member names must be unique"
         assert not set(self.members) & set(self.removed), "a removed node is a member"

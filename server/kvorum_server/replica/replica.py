@@ -527,7 +527,6 @@ class Replica(ReplicaBase):
         self.transfers.abandon()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the replica's components are inconsistent."""
         self.consensus.check_invariants()
         if not self.consensus.rebuilding:
             self.machine.check_invariants()

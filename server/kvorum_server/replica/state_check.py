@@ -276,7 +276,6 @@ class StateCheck:
     # --- On the leader ---
 
     def lose_leadership(self) -> None:
-        """Discard the followers' hashes and the last result."""
         self._hashes.clear()
         self._hashes_index = 0
         self._wanted = False

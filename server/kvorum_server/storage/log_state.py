@@ -277,7 +277,6 @@ class LogState:
         return result
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the state is inconsistent."""
         assert self.identity, "no identity"
         assert self.boot >= 1, "the boot count must be at least 1"
         spaces = [state.space for state in self.replicas.values()]

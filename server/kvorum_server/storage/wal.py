@@ -350,7 +350,6 @@ class WriteAheadLog:
             segment.file.close()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the positions, segments or byte counts are inconsistent."""
         self._state.check_invariants()
         assert self._claim <= self._durable, f"claim {self._claim} of {self._durable}"
         assert self._durable <= self._end, f"durable {self._durable} beyond {self._end}"

@@ -348,7 +348,6 @@ class GroupWatches:
         return queued
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the data structures that track the watches are inconsistent."""
         assert self._positions == sorted(self._watch_groups), (
             "the positions differ from the watch groups"
         )
