@@ -25,7 +25,6 @@ from kvorum_server.storage.errors import StorageError
 
 
 def main() -> None:
-    """Run the server or an offline tool, and exit with its exit code."""
     if not __debug__:
         sys.exit(
             "kvorum-server: assertions are off (python -O), but they protect the data; run "

@@ -70,7 +70,6 @@ def limits_of(config: Config) -> dict[str, int]:
 
 
 def higher_limits(config: Config, limits: Mapping[str, int]) -> dict[str, int]:
-    """Return those of `limits` that exceed their value in `config`."""
     return {
         name: limits[name]
         for name in CLUSTER_SETTINGS
@@ -79,7 +78,6 @@ def higher_limits(config: Config, limits: Mapping[str, int]) -> dict[str, int]:
 
 
 def with_raised(config: Config, limits: Mapping[str, int]) -> Config:
-    """Return `config` with the higher value of each limit."""
     higher: dict[str, Any] = higher_limits(config, limits)
     return replace(config, **higher) if higher else config
 
@@ -145,7 +143,6 @@ def _size_problem(config: Config, limits: Mapping[str, int], request_bytes: int)
 
 
 def limits_key(space: int) -> bytes:
-    """Return the key of the row that holds a group's raised limits."""
     return MetaRow.key(space) + LIMITS_ROW
 
 

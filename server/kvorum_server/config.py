@@ -574,7 +574,6 @@ class Config:
 
     @property
     def audited_prefixes(self) -> tuple[bytes, ...]:
-        """The key prefixes whose writes are recorded in the audit log."""
         written = self.audit_prefixes.split(",")
         # Spaces around a comma are stripped. The unstripped form is kept too, because keys may
         # contain spaces and the audit log must not miss them.
@@ -584,7 +583,6 @@ class Config:
 
     @property
     def election_timeout_ms(self) -> int:
-        """The shortest election timeout in milliseconds."""
         return self.election_ticks_min * self.tick_ms
 
     @property

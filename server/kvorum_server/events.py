@@ -22,8 +22,6 @@ from kvorum_server.types import DiskRead, Envelope, GroupId, LogRead, NodeId, Re
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """The periodic timer has fired."""
-
     free_bytes: int
     """The disk space for new data: ``unused_bytes`` minus the reserve for compactions, or 0 if the
     write-ahead log cannot preallocate its segments.
@@ -56,8 +54,6 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class PeerConnected:
-    """A stream to a peer is established."""
-
     peer: NodeId
     accepts_plaintext: bool | None = False
     """Whether the peer accepts connections without TLS; None if its release does not report it."""
@@ -188,8 +184,6 @@ class BackpressureOn:
 
 @dataclass(frozen=True, slots=True)
 class BackpressureOff:
-    """A client's send queue has drained."""
-
     connection: int
 
 
@@ -212,8 +206,6 @@ class Flushed:
 
 @dataclass(frozen=True, slots=True)
 class EntriesRead:
-    """A thread has completed ``read``."""
-
     read: LogRead
 
 

@@ -56,7 +56,6 @@ class InitialCluster:
 
     @property
     def text(self) -> str:
-        """The canonical form, which must be equal on all nodes of a new cluster."""
         return ",".join(f"{name}={address}" for name, address in self.members)
 
     @property
@@ -107,7 +106,6 @@ def discovery_name(text: str) -> DnsName:
 
 
 def check_name(name: str) -> None:
-    """Raise :class:`ConfigError` unless `name` is a valid node name."""
     if not _NAME.fullmatch(name):
         raise ConfigError(
             f"{name!r} is not a valid node name; it must be 1 to 64 letters, digits, dots, dashes "

@@ -171,12 +171,10 @@ def load(
 
 
 def flag_of(name: str) -> str:
-    """Return the flag of an option: ``tick_ms`` -> ``--tick-ms``."""
     return "--" + name.replace("_", "-")
 
 
 def variable_of(name: str) -> str:
-    """Return the environment variable of an option: ``tick_ms`` -> ``KVORUM_TICK_MS``."""
     return PREFIX + name.upper()
 
 
@@ -275,7 +273,6 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
-    """Return the end of the error message for the unknown option `word`."""
     near = _nearest(word, candidates)
     return f"; did you mean {near}?" if near else "; kvorum-server --help lists all options"
 

@@ -148,9 +148,7 @@ class RunningPrefetch(Protocol):
         """Let the state machine use the rows until ``detach``."""
         ...
 
-    def detach(self) -> None:
-        """Undo ``attach``. Call before the overlay is flushed."""
-        ...
+    def detach(self) -> None: ...
 
 
 class StateMachine(Protocol):
@@ -198,9 +196,7 @@ class StateMachine(Protocol):
         """Return the number of reads and writes that `transaction` has prepared in this group."""
         ...
 
-    def keys_of_lease(self, lease: int) -> Iterable[bytes]:
-        """Return the keys attached to `lease`."""
-        ...
+    def keys_of_lease(self, lease: int) -> Iterable[bytes]: ...
 
     def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
         """Return a prefetch for `requests`, or None if they read too few rows to need one."""

@@ -85,8 +85,6 @@ class Contact:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A replica id, and the node that hosts the replica."""
-
     replica: ReplicaId
     identity: NodeId
 
@@ -155,7 +153,6 @@ class Configuration:
         return frozenset(self.voters) | frozenset(self.outgoing)
 
     def replicas(self) -> Iterator[ReplicaId]:
-        """Iterate over all voters, outgoing voters and learners in ascending order."""
         return iter(sorted(self.all_voters() | frozenset(self.learners)))
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
@@ -163,7 +160,6 @@ class Configuration:
         return self._identities.get(replica)
 
     def replica_of(self, identity: NodeId) -> ReplicaId | None:
-        """Return the highest replica id on the node `identity`, or None."""
         replicas = [member.replica for member in self.members if member.identity == identity]
         return max(replicas, default=None)
 
@@ -202,7 +198,6 @@ class Configuration:
         )
 
     def encode(self) -> bytes:
-        """Return the payload of a configuration entry."""
         return self.to_proto().SerializeToString(deterministic=True)
 
     @classmethod
@@ -610,7 +605,6 @@ ConsensusMessage = (
     | TimeoutNow
     | LeaderStepDown
 )
-"""The messages that ConsensusCore sends and receives."""
 
 Message = (
     ConsensusMessage
@@ -628,8 +622,6 @@ Message = (
 
 @dataclass(slots=True, unsafe_hash=True)
 class Envelope:
-    """A message with its group, sender and receiver."""
-
     group: Final[GroupId]
     source_replica: Final[ReplicaId]
     target_replica: Final[ReplicaId]
@@ -645,8 +637,6 @@ class Envelope:
 
 
 class OperatorLog(Protocol):
-    """A structured logger for operators."""
-
     def info(self, event: str, /, **details: str | int | float) -> object:
         """Log an informational event that requires no operator action."""
         ...

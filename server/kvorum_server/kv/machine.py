@@ -374,7 +374,6 @@ class KvMachine:
         self._sweep.store()
 
     def forecast(self) -> RenewalForecast:
-        """Return a predictor of the lease renewals in the entries that are not applied yet."""
         return RenewalForecast(self._leases, self._index)
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:

@@ -67,8 +67,6 @@ UNBOUNDED: Final = 1 << 30
 
 
 class Prefetcher:
-    """Decides which requests of one replica need a prefetch."""
-
     def __init__(
         self,
         group: GroupId,
@@ -85,7 +83,9 @@ class Prefetcher:
         self._leases = leases
         self._config = config
         self._step_keys = config.range_keys_max
-        """The maximum number of keys that one step of a delete removes (see ``sweep``)."""
+        """The maximum number of keys that one step of a delete removes (see
+        ``commands/sweep.py``).
+        """
         self._blocking_max = config.apply_commands_max // COMMANDS_PER_READ
 
     def set_limits(self, config: Config, step_keys: int) -> None:

@@ -48,8 +48,6 @@ from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS, SLICE_SECONDS
 
 
 class Queries:
-    """Runs read-only queries on one partition."""
-
     __slots__ = (
         "_cleaner",
         "_config",
@@ -250,8 +248,8 @@ class Queries:
         start = b""
         end = b""
         total = None
-        # Only the first page of a list uses the sizes that `Counts` keeps up to date. A later page
-        # names a revision and starts at another key, so it uses `Marks` instead.
+        # Only the first page of a list uses the sizes that `Versions.counts` keeps up to date. A
+        # later page names a revision and starts at another key, so it uses `Marks` instead.
         if is_counted and is_current:
             start, end = table_range(versions.space, Table.CURRENT, query.key, query.range_end)
             total = versions.counts.find(start, end)

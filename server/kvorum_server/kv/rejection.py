@@ -59,7 +59,6 @@ class Rejection(Exception):
 
 
 def check_token(key: bytes, tokens: TokenRange) -> None:
-    """Raise WRONG_GROUP unless the hash of `key` is in this partition's `tokens`."""
     if not tokens.holds(key):
         raise Rejection(
             ErrorCode.WRONG_GROUP,
@@ -71,7 +70,6 @@ def check_token(key: bytes, tokens: TokenRange) -> None:
 
 
 def duplicate_key() -> Rejection:
-    """Return the rejection of a txn that writes a key twice."""
     return Rejection(
         ErrorCode.INVALID_REQUEST, "the transaction writes a key twice", rule=DUPLICATE_KEY
     )

@@ -18,12 +18,12 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
     decided   not_after, transaction  -> outcome, stamp, primary, groups that have not finished
     meta      ""                      -> MetaRow
     meta      "cleared"               -> cleanup cursor
-    meta      "hidden"                -> revision (see ``undo_history``)
+    meta      "hidden"                -> revision (see ``versions/undo_history.py``)
     meta      "limits"                -> StoredLimits
     meta      "renewed"               -> stamp of the last keep-alive of a private lease
     meta      "sweep"                 -> CommandBatch with the rest of a large delete
 
-From feature level 7, private leases have three tables of their own (see ``ttl_index``).
+From feature level 7, private leases have three tables of their own (see ``sessions/ttl_index.py``).
 
 Terms in the list above:
 
@@ -32,8 +32,8 @@ Terms in the list above:
   highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
-* A *trailer* holds the wall-clock time and the authors of an entry (see ``timeline``), and the
-  leases of the events in its row (see ``event_leases``).
+* A *trailer* holds the wall-clock time and the authors of an entry (see ``versions/timeline.py``),
+  and the leases of the events in its row (see ``versions/event_leases.py``).
 * A *chunk* is one row of the event table. The events of one entry are packed into one or more
   numbered chunks.
 * A *version* is a header followed by a key's value. The header holds the create and mod revisions,
@@ -41,7 +41,7 @@ Terms in the list above:
   the event that wrote the value.
 * A *summary* holds only the first four fields of that header. It is the current row of a large
   value that was written at feature level 5. A large value written at a later level is in the value
-  table, and its versions hold only a *reference* to it (see ``large_values``).
+  table, and its versions hold only a *reference* to it (see ``versions/large_values.py``).
 * An *owner* is the id of the user that created a session or lease. It is absent if there was no
   authenticated user.
 * *acknowledged_below* is the sequence number below which a session's client has received all
@@ -70,7 +70,7 @@ belongs to the entry that wrote the value. Second, read the event at the pointer
 offset within that entry.
 
 Compaction may need to delete an event whose value is still readable. It first replaces the pointer
-with an *inline* copy of the version (see ``compaction``).
+with an *inline* copy of the version (see ``versions/compaction.py``).
 
 Integers are big-endian so that they sort correctly. A golden file tests these formats.
 """
@@ -215,6 +215,5 @@ def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
 
 
 def is_tombstone(version: bytes) -> bool:
-    """Return whether an event's `version` records a deletion."""
     number: int = REVISION.unpack_from(version, 16)[0]  # the version counter
     return number == 0

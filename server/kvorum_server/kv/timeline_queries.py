@@ -1,4 +1,7 @@
-"""Lists the changes of a range, and finds the revision at a wall-clock time. See ``timeline``."""
+"""Lists the changes of a range, and finds the revision at a wall-clock time.
+
+See ``versions/timeline.py``.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterator
@@ -34,7 +37,7 @@ class Moment(NamedTuple):
     time_us: int = 0
     """The entry's Unix time."""
     run_start: int = 0
-    """The first revision of the entry's run (see ``timeline``)."""
+    """The first revision of the entry's run (see ``versions/timeline.py``)."""
 
 
 def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
@@ -52,8 +55,6 @@ def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
 
 
 class TimelineQueries:
-    """Runs history and time queries on the event rows of one group."""
-
     def __init__(self, versions: Versions, engine: Engine, config: Config) -> None:
         self._versions = versions
         self._engine = engine
@@ -132,9 +133,9 @@ class TimelineQueries:
     def revision_at(self, query: TimeQuery) -> Result:
         """Return the revision that was current at ``query.time_us``, unless that is uncertain.
 
-        The runs (see ``timeline``) are searched newest first. If their times contradict each other,
-        the result instead names a revision whose time is probably wrong, and the range in which the
-        wanted revision lies.
+        The runs (see ``versions/timeline.py``) are searched newest first. If their times contradict
+        each other, the result instead names a revision whose time is probably wrong, and the range
+        in which the wanted revision lies.
         """
         result = Result()
         answer = result.time
@@ -217,7 +218,6 @@ class TimelineQueries:
         return self._moment(revisions[count - 1]), self._moment(first.revision + count)
 
     def _moment(self, revision: int) -> Moment:
-        """Return the log entry that wrote `revision`."""
         row = next(self._engine.scan(self._prefix + EVENT_KEY.pack(revision, 0), self._end), None)
         if row is None:
             return Moment()

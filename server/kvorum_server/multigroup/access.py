@@ -101,7 +101,6 @@ class Access:
         """The renewable tokens that were accepted since the last :meth:`take_renewals`."""
 
     def tick(self, now: int) -> None:
-        """Record whether the accounts are current at `now`."""
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is not None and replica.is_current(self.fresh_ms):
@@ -151,7 +150,6 @@ class Access:
 
     @property
     def rejects_all(self) -> bool:
-        """Whether requests are rejected because the accounts are stale."""
         return self._is_stale and self.is_enforced
 
     @property
@@ -185,7 +183,6 @@ class Access:
 
     @property
     def has_leader(self) -> bool:
-        """Whether this node knows a leader of the catalog."""
         replica = self._replicas.get(CATALOG_GROUP)
         return replica is not None and replica.consensus.leader is not None
 
@@ -294,7 +291,6 @@ class Access:
         return accounts is not None and bool(accounts.state.token_key)
 
     def issue(self, identity: Identity, seconds: int, *, is_renewable: bool = False) -> str:
-        """Return a login token for `identity` that expires after `seconds`."""
         accounts = self._accounts
         assert accounts is not None
         end = self.log_time + seconds * 1000

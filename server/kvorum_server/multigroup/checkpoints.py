@@ -46,8 +46,6 @@ def largest_cap(sizes: Sequence[int], budget: int) -> int:
 
 
 class Checkpoints:
-    """Schedules the engine flushes and the checkpoints of one node."""
-
     def __init__(self, config: Config, replicas: Mapping[GroupId, "Replica"]) -> None:
         self._config = config
         self._replicas = replicas
@@ -107,7 +105,6 @@ class Checkpoints:
         self._has_rows = True
 
     def after_flush(self, action: Action) -> None:
-        """Request a flush of all rows written so far, and run `action` when it completes."""
         self._waiting.append(action)
 
     def start_when_due(self, now: int) -> None:
@@ -179,7 +176,6 @@ class Checkpoints:
         return self._last_flush
 
     def done(self, flush: int, outbox: Outbox) -> None:
-        """Run the actions that waited for `flush`."""
         assert flush == self._last_flush, "only one flush may run at a time"
         assert self._in_flight is not None, "no flush is running"
         actions, self._in_flight = self._in_flight, None

@@ -88,7 +88,6 @@ class ClusterView:
         return self.addresses().get(identity or 0, ("", ""))[0]
 
     def leader_of(self, group: GroupId) -> NodeId | None:
-        """Return the node that is believed to lead `group`, or None."""
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.leader is None:
             return None
@@ -98,11 +97,9 @@ class ClusterView:
         return replica.identity_of(replica.consensus.leader)
 
     def leaders(self) -> dict[GroupId, ReplicaId | None]:
-        """Return the known leader, or None, of each group that has a replica on this node."""
         return {group: replica.consensus.leader for group, replica in self._replicas.items()}
 
     def at(self, address: str) -> NodeId | None:
-        """Return the member whose address is `address`, or None."""
         known = self.addresses().items()
         return next((identity for identity, (_, other) in known if other == address), None)
 

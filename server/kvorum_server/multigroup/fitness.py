@@ -78,7 +78,6 @@ class Fitness:
         self._probations: dict[NodeId, Probation] = {}
 
     def receive(self, peer: NodeId, report: FitnessReport, ticks: int) -> None:
-        """Record a report that has arrived at the tick `ticks`."""
         before = self._reports.get(peer)
         if before is None or len(report.links) > len(before.links):
             self._links_count_at[peer] = ticks + CONNECT_TIMEOUTS * self._config.election_ticks_max
@@ -179,17 +178,14 @@ class Fitness:
 
     @property
     def is_hung(self) -> bool:
-        """Whether this node's disk is too slow to be of any use."""
         return _is_hung(self.own)
 
     @property
     def working_peers(self) -> set[NodeId]:
-        """The connected peers, except those with a hung disk."""
         return {peer for peer in self._peers if not _is_hung(self._reports.get(peer))}
 
     @property
     def fit_peers(self) -> set[NodeId]:
-        """The connected peers that pass :meth:`may_lead`."""
         return {peer for peer in self._peers if self.may_lead(peer)}
 
     def is_too_slow(self, peer: NodeId) -> bool:

@@ -272,7 +272,6 @@ class GroupRequests:
         return Proposed(NODES, envelope.group, (self._last_number,), message.commands)
 
     def take_own(self) -> list[Envelope]:
-        """Remove and return the messages from this node to itself."""
         own, self._own = self._own, []
         return own
 

@@ -386,7 +386,6 @@ class MembershipManager:
         return was_added or self._is_orphaned(replica)
 
     def _is_orphaned(self, replica: Replica) -> bool:
-        """Return whether `replica` is a learner without leader contact for ``ORPHAN_TIMEOUTS``."""
         is_voter = replica.replica in replica.consensus.configuration.all_voters()
         timeout = ORPHAN_TIMEOUTS * self._config.election_ticks_max
         is_silent = replica.consensus.elapsed >= timeout
@@ -414,7 +413,6 @@ class MembershipManager:
         self.call(Submission(join_member=join), outbox)
 
     def call(self, submission: Submission, outbox: Outbox) -> None:
-        """Send `submission` to the catalog's leader, and ignore the result."""
         self._calls.call(CATALOG_GROUP, submission, outbox)
 
     # --- Creating and removing replicas ---

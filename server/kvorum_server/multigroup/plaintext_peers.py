@@ -11,8 +11,6 @@ from kvorum_server.types import Contact, NodeId
 
 
 class PlaintextPeers:
-    """Whether each peer accepted plaintext when it last connected."""
-
     def __init__(self) -> None:
         self._accepts: dict[NodeId, bool | None] = {}
         """None for a peer whose release does not report the value."""

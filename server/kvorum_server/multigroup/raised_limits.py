@@ -29,7 +29,6 @@ def follow_limits(catalog: CatalogMachine, replicas: Iterable[Replica]) -> Submi
 
 
 def highest_limits(replicas: Iterable[Replica]) -> dict[str, int]:
-    """Return the highest value of each limit that any of `replicas` has applied."""
     found: dict[str, int] = {}
     for replica in replicas:
         for name, value in limits_of(replica.machine.config).items():

@@ -101,7 +101,6 @@ class Reclaims:
         self._requests[request.number] = self._serve(request)
 
     def rewritten(self, is_complete: bool) -> None:
-        """Record the result of ``Effects.rewrite``."""
         self._is_rewritten = is_complete
 
     def tick(self, now: int, tick: Ticked, outbox: Outbox) -> bool:
@@ -135,7 +134,6 @@ class Reclaims:
             self._batches = self._batches - 1 if self._space.clean() else 0
 
     def emit(self, effects: Effects) -> None:
-        """Add the pending rewrite and results to `effects`."""
         effects.rewrite = self._must_rewrite
         effects.reclaimed = tuple(self._results)
         self._must_rewrite = False

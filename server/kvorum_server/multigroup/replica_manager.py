@@ -346,7 +346,6 @@ class ReplicaManager:
         return replica
 
     def _wake(self, replica: Replica) -> None:
-        """Bring the clocks of an idle `replica` up to date."""
         replica.consensus.advance_to(self._replicas.ticks)
         replica.at(self._now)
 
@@ -689,7 +688,6 @@ class ReplicaManager:
 
     @property
     def watches(self) -> int:
-        """The number of client watches on this node."""
         return self._watches.count
 
     @property

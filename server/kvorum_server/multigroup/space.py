@@ -92,7 +92,6 @@ class DiskSpace:
         return self.status.quota_rejection is not None
 
     def measure(self, now: int, tick: Ticked) -> SpaceStatus:
-        """Publish and return the status for `tick`."""
         free_bytes = tick.free_bytes
         reserve = self._config.disk_reserve_bytes
         resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve

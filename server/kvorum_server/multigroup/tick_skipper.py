@@ -22,8 +22,6 @@ from kvorum_server.replica.replica import Replica
 
 
 class TickSkipper:
-    """Tracks whether the node is idle."""
-
     def __init__(
         self,
         config: Config,
@@ -50,15 +48,12 @@ class TickSkipper:
         self._is_idle = True
 
     def stay_awake(self) -> None:
-        """Make the next tick run."""
         self._is_idle = False
 
     def check(self, replica: Replica) -> None:
-        """Stay awake if `replica` has work within the longest sleep."""
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Stay awake if a write is in flight or one of the `active` replicas has work."""
         if self._writes:
             self._is_idle = False
         if self._is_idle:
@@ -66,7 +61,6 @@ class TickSkipper:
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
-        """Stay awake if the consensus core of `replica` has work in the next tick."""
         self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
 
     @property
@@ -91,7 +85,6 @@ class TickSkipper:
         return max(0, min(ticks, self._membership.ticks_until_check - 1))
 
     def skip(self, ticks: int) -> None:
-        """Count `ticks` skipped ticks without running them."""
         # Each replica copies this counter when it next handles an event.
         self._replicas.ticks += ticks
         self._membership.advance(ticks)

@@ -41,8 +41,6 @@ BUSY_RETRY_MS = 1000
 
 @dataclass(slots=True)
 class ConnectionWatches:
-    """The watches of one connection."""
-
     watches: dict[int, tuple[GroupId, GroupWatch]] = field(default_factory=dict)
     """The group and the state of each watch, by watch id."""
     is_paused: bool = False
@@ -108,7 +106,6 @@ class WatchManager:
     # --- Client requests ---
 
     def handle(self, event: WatchesRequested, outbox: Outbox) -> None:
-        """Create and cancel a connection's watches, and record its progress requests."""
         watcher = self._watchers.get(event.connection)
         if watcher is None:
             watcher = self._watchers[event.connection] = ConnectionWatches(
@@ -248,7 +245,6 @@ class WatchManager:
     # --- Connections ---
 
     def pause(self, connection: int) -> None:
-        """Pause the watches of a client that has too many queued replies."""
         watcher = self._watchers.get(connection)
         if watcher is not None:
             watcher.is_paused = True
@@ -256,7 +252,6 @@ class WatchManager:
                 self._groups[group].park(watch)
 
     def resume(self, connection: int) -> None:
-        """Resume the watches of a client whose queued replies have been sent."""
         watcher = self._watchers.get(connection)
         if watcher is not None and watcher.is_paused:
             watcher.is_paused = False
@@ -264,7 +259,6 @@ class WatchManager:
                 self._groups[group].join(watch)
 
     def disconnect(self, connection: int) -> None:
-        """Remove the watches of a disconnected client."""
         watcher = self._watchers.pop(connection, None)
         if watcher is not None:
             for number in list(watcher.watches):
@@ -304,7 +298,6 @@ class WatchManager:
 
     @property
     def has_work(self) -> bool:
-        """Whether any watch has events that have not been delivered yet."""
         return any(
             (changes := self._changes(group)) is not None
             and watches.has_work(changes)
@@ -418,7 +411,6 @@ class WatchManager:
             outbox.watched(connection).progress[group] = position[0] - 1, newest
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the watches by connection and by group are inconsistent."""
         assert self.count == sum(len(watcher.watches) for watcher in self._watchers.values())
         for watches in self._groups.values():
             watches.check_invariants()

@@ -39,7 +39,6 @@ class Writes:
         self._in_flight: deque[PendingWrite] = deque()
 
     def __bool__(self) -> bool:
-        """Return whether any write is in flight."""
         return bool(self._in_flight)
 
     def begin(self, outbox: Outbox) -> Write | None:
@@ -63,6 +62,5 @@ class Writes:
             yield self._in_flight.popleft()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the numbers of the writes in flight have a gap."""
         numbers = [write.number for write in self._in_flight]
         assert numbers == list(range(self._last - len(numbers) + 1, self._last + 1))

@@ -88,7 +88,6 @@ class AuditLog:
         return json.dumps({"at": at, "node": self._node, **known}, ensure_ascii=False) + "\n"
 
     def close(self) -> None:
-        """Write the queued records, and stop the writer thread."""
         with self._changed:
             self._is_closed = True
             self._changed.notify()

@@ -189,7 +189,6 @@ class Health:
 
 
 def plaintext_alarm(manager: ReplicaManager) -> str | None:
-    """Return an alarm if auth is enabled but plaintext connections are accepted, or None."""
     catalog = manager.directory.catalog
     if manager.config.tls_plain != "accepted" or catalog is None or not catalog.accounts.enabled:
         return None

@@ -28,7 +28,6 @@ class LeaderlessGroups:
         self._warned_at = float("-inf")
 
     def check(self, now: float) -> None:
-        """Log the warning or the recovery, if one is due."""
         replicas = self._manager.replicas.items()
         missing = [group for group, replica in replicas if not replica.consensus.has_leader_contact]
         self._since = {group: self._since.get(group, now) for group in missing}

@@ -259,7 +259,6 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 def _members_at(
     named_addresses: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
-    """Return a contact for each (name, address) whose name is in `identities`."""
     return tuple(
         Contact(address, name, identities[name])
         for name, address in named_addresses

@@ -37,7 +37,6 @@ def _escape_control_characters(
 
 
 def configure(config: Config) -> None:
-    """Set the log format and level for the whole process."""
     renderer: structlog.typing.Processor = (
         structlog.processors.JSONRenderer()
         if config.log_format == "json"

@@ -482,7 +482,6 @@ class Node:
             self._stopped.set_result(1)
 
     def _guard(self, step: Callable[..., None], *arguments: float) -> None:
-        """Run `step` unless the node has stopped. An exception stops the node."""
         if not self._stopped.done():
             try:
                 step(*arguments)

@@ -221,7 +221,6 @@ class NodeCore:
         self.post(Stopping())
 
     def hello(self) -> ServerHello:
-        """Return the node and cluster information that a client receives when it connects."""
         return self._hello.hello
 
     def reclaim(

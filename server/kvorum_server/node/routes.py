@@ -165,7 +165,6 @@ class Server:
 
     @property
     def unfreed(self) -> WeakSet[object]:
-        """See :attr:`Listener.unfreed`."""
         return self._listener.unfreed
 
     async def start(self) -> None:
@@ -173,7 +172,6 @@ class Server:
         await self._listener.start(self._config.listen)
 
     def close_revoked(self) -> None:
-        """Abort the accepted connections whose certificates are revoked."""
         self._listener.close_revoked()
 
     def begin_shutdown(self) -> None:
@@ -190,7 +188,6 @@ class Server:
         return self.http2.is_drained and self._http.is_drained
 
     async def stop(self) -> None:
-        """Close all connections."""
         self.begin_shutdown()
         self._listener.stop_accepting()
         await self._http.close()
@@ -200,7 +197,6 @@ class Server:
 
 
 def task_method(handler: Handler, tasks: Tasks, kind: int = UNARY) -> Method:
-    """Return a gRPC method that runs `handler` in a new task for each call."""
     return Method(
         lambda caller: partial(TaskCall, caller=caller, serve=handler, tasks=tasks),
         kind,
@@ -208,8 +204,6 @@ def task_method(handler: Handler, tasks: Tasks, kind: int = UNARY) -> Method:
 
 
 def unary(handler: UnaryHandler, bytes_max: int = CONTROL_REQUEST_BYTES_MAX) -> Handler:
-    """Return a stream handler that reads one request and writes the response of `handler`."""
-
     async def handle(context: ServicerContext) -> None:
         request = await _read_request(context, bytes_max)
         if isinstance(request, bytes):
@@ -219,8 +213,6 @@ def unary(handler: UnaryHandler, bytes_max: int = CONTROL_REQUEST_BYTES_MAX) -> 
 
 
 def download(handler: DownloadHandler) -> Handler:
-    """Return a stream handler that reads one request and lets `handler` stream the responses."""
-
     async def handle(context: ServicerContext) -> None:
         request = await _read_request(context, CONTROL_REQUEST_BYTES_MAX)
         if isinstance(request, bytes):

@@ -34,7 +34,6 @@ class SlowRequests:
         self._suppressed = 0
 
     def check(self, answered: Sequence[Served], now: float) -> None:
-        """Log the slow requests among `answered`, whose responses were sent at `now`."""
         if self._limit_seconds:
             for served in answered:
                 if now - served.arrived_at >= self._limit_seconds:

@@ -71,7 +71,6 @@ def check_restart(
 def moved_members(
     initial_cluster: InitialCluster | None, bootstrap: Bootstrap | None
 ) -> Mapping[str, str]:
-    """Return the addresses in `initial_cluster` that differ from the bootstrap record's."""
     if initial_cluster is None or bootstrap is None:
         return {}
     initial_addresses = {member.name: member.address for member in bootstrap.members}

@@ -213,7 +213,6 @@ def _check_checkpoints(engine: RocksEngine, recovered: Recovered) -> None:
 
 
 def record_corruption(config: Config, error: StorageError) -> None:
-    """If `error` means that the state is corrupt, write the marker for the next start."""
     if is_state_damage(error):
         # If the marker cannot be written either, the original error is the one to report.
         with contextlib.suppress(OSError):

@@ -42,7 +42,6 @@ PAGE_BYTES = resource.getpagesize()
 
 
 def node_status(node: "Node", request: StatusRequest | None = None) -> StatusResponse:
-    """Return the response to ``Cluster.Status``."""
     core = node.core
     manager = node.core.manager
     bootstrap = manager.bootstrap

@@ -48,7 +48,6 @@ class TickClock:
         """Whether the last tick was discarded as a stall."""
 
     def skip(self, ticks: int) -> None:
-        """Let the node sleep through the next `ticks` ticks."""
         self._skipping = ticks
 
     @property
@@ -84,5 +83,4 @@ class TickClock:
 
     @property
     def worst_lag_seconds(self) -> float:
-        """The longest delay of a tick within ``LAG_WINDOW_SECONDS``."""
         return max((lag for _, lag in self._lags), default=0.0)

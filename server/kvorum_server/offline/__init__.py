@@ -41,7 +41,6 @@ class ToolOptions(argparse.ArgumentParser):
         super().__init__(prog=f"kvorum-server {tool}", description=description, allow_abbrev=False)
 
     def error(self, message: str) -> NoReturn:
-        """Raise ConfigError instead of exiting the process."""
         raise ConfigError(f"{message}; see '{self.prog} --help'")
 
 
@@ -51,13 +50,11 @@ def path_of(word: str) -> Path:
 
 
 def report_error(line: str, code: int) -> int:
-    """Print `line` as a one-line error and return the exit code `code`."""
     print(f"kvorum-server: {shorten(' '.join(line.split()))}", file=sys.stderr, flush=True)
     return code
 
 
 def run(tool: str, arguments: Sequence[str]) -> int:
-    """Run the subcommand `tool`, and return its exit code."""
     failure_code = 2 if tool == "verify" else 1
     try:
         code = importlib.import_module(TOOLS[tool]).main(arguments)

@@ -47,7 +47,6 @@ the indexes can be derived again.
 
 
 def touches(holes: Sequence[Hole], space: int, table: Table) -> bool:
-    """Return whether any of `holes` overlaps `table`."""
     start, end = table_prefix(space, table), table_end(space, table)
     return any(hole.start < end and start < hole.end for hole in holes)
 
@@ -78,7 +77,6 @@ class PartialState:
             yield from self._scan(Table.REQUEST)
 
     def missing_values(self) -> Iterator[bytes]:
-        """Yield the row keys of the missing large values of current keys."""
         for key, version in self._scan(Table.CURRENT):
             value_key = self._value_key(key, version)
             if value_key and self._engine.get(value_key) is None:
@@ -166,5 +164,4 @@ class PartialState:
 
 
 def _shown(current_row: bytes) -> str:
-    """Return the user's key in the key of a current row, quoted and with escapes."""
     return repr(unescape(current_row[PREFIX_BYTES:]).decode(errors="backslashreplace"))

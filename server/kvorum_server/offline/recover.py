@@ -55,7 +55,6 @@ class EntryName:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvorum-server recover``, and return its exit code."""
     given = _parse_arguments(arguments)
     if given.skip_entry is not None:
         skip_entry(given.data, given.skip_entry)

@@ -35,8 +35,6 @@ class Finding:
 
 
 class Findings:
-    """The corruption found so far."""
-
     def __init__(self) -> None:
         self.kept: list[Finding] = []
         self.count = 0

@@ -322,7 +322,6 @@ def _number(minimum: int, maximum: int) -> Callable[[str], int]:
 
 
 def _parse_arguments(arguments: Sequence[str]) -> Restore:
-    """Parse the command line. Raise ConfigError if it is invalid."""
     options = ToolOptions("restore", "Create a node of a new cluster from a backup.")
     options.add_argument("file", type=path_of, help="File written by 'kvorum backup save', or '-'.")
     options.add_argument("--data", type=path_of, required=True, help="Data directory to create.")

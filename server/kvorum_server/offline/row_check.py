@@ -727,8 +727,6 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
 
 
 def _parses(message: type[Message]) -> Callable[[bytes, bytes], None]:
-    """Return a check that a row can be parsed as `message`."""
-
     def check(_: bytes, row: bytes) -> None:
         _parsed(message, row)
 

@@ -485,7 +485,6 @@ class _Merge:
 
 
 def _moved(hole: Hole, old_space: int, space: int) -> Hole:
-    """Return the range of `space` that corresponds to `hole` in `old_space`."""
     start = space_prefix(space) + hole.start[SPACE_BYTES:]
     if hole.end >= space_prefix(old_space + 1):
         return Hole(start, space_prefix(space + 1))

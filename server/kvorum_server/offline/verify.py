@@ -85,7 +85,6 @@ def _no_progress(what: str, done: int, count: int) -> None:
 
 
 def _bar(what: str, done: int, count: int) -> None:
-    """Draw a one-line progress bar on standard error, and erase it on completion."""
     filled = BAR_CELLS * done // count if count else 0
     bar = f"[{'=' * filled}{' ' * (BAR_CELLS - filled)}] {done} of {count}" if count else f"{done}"
     end = "\r\x1b[K" if count and done == count else ""

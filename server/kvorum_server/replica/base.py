@@ -36,8 +36,6 @@ UNKNOWN_SENDERS_MAX = 16
 
 
 class ReplicaBase:
-    """A replica's consensus core, state machine and output."""
-
     def __init__(
         self,
         *,
@@ -128,7 +126,6 @@ class ReplicaBase:
         return consensus.fresh_at >= max(1, time)
 
     def is_current(self, staleness_ms_max: int) -> bool:
-        """Return whether this replica leads, or has leader contact and :meth:`is_fresh`."""
         consensus = self.consensus
         if consensus.rebuilding or not consensus.has_leader_contact:
             return False
@@ -156,11 +153,9 @@ class ReplicaBase:
     # --- Log and state ---
 
     def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRejection:
-        """Append an entry at :attr:`log_time`, or return why this replica cannot."""
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def meta(self) -> SnapshotMeta:
-        """Return the metadata for a snapshot of the applied state."""
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
 
@@ -222,12 +217,10 @@ class ReplicaBase:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
     def step_consensus(self, source: ReplicaId, message: Message) -> None:
-        """Pass `message` to the consensus core, or ignore it if it is not a consensus message."""
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
 
     def reply(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
-        """Queue the `results` of the requests `ids` for one client connection."""
         if ids:
             term = self.consensus.term
             commit = self.consensus.commit
@@ -236,7 +229,6 @@ class ReplicaBase:
             outbox.reply(connection, self.group, ids, results, term, log_time, revision, commit)
 
     def not_leader(self) -> Result:
-        """Return the error that redirects a client to the leader."""
         address = self.leader_address()
         text = "this node does not lead the group" if address else "no leader of the group is known"
         return Result(error=Error(code=NOT_LEADER, message=text, leader=address))

@@ -87,7 +87,6 @@ class Batch:
         """When the first command arrived and when the entry was created, for metrics."""
 
     def payload(self, prefix: bytes = b"") -> bytes:
-        """Return the payload of the batch's log entry: `prefix` and the encoded commands."""
         return b"".join([prefix, *self.encoded])
 
 
@@ -110,7 +109,6 @@ class Admitted:
 
 
 def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
-    """Return an encoded Result with an Error. `details` sets further fields of the Error."""
     error = Error(code=code, message=message, **details)  # type: ignore[arg-type]
     return Result(error=error).SerializeToString()
 
@@ -126,7 +124,6 @@ def retry_after_ms(backlog: float) -> int:
 
 
 def busy_result(pause_ms: int) -> bytes:
-    """Return an encoded BUSY Result that asks the client to retry after `pause_ms`."""
     return error_result(BUSY, "the node is overloaded; try again shortly", retry_after_ms=pause_ms)
 
 
@@ -391,7 +388,6 @@ class Batcher:
         """The totals of ``batches``."""
 
     def set_limits(self, config: Config) -> None:
-        """Derive the weights from the cluster's limits."""
         self._range_weight = config.range_keys_max
         # A command that may start a sweep needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
@@ -400,7 +396,6 @@ class Batcher:
         self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
 
     def add(self, connection: int, admitted: Admitted) -> None:
-        """Queue the accepted commands of `connection`."""
         if not admitted.submissions:
             return
         submissions = admitted.submissions
@@ -507,7 +502,6 @@ class Batcher:
         return weight + min(touched, self._range_weight)
 
     def take(self) -> list[Batch]:
-        """Remove and return the collected batches, one for each entry."""
         batches, self.batches = self.batches, []
         self.commands = self.size = 0
         return batches

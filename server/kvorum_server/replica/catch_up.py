@@ -43,7 +43,6 @@ class CatchUp:
         """The ticks for which the budget does not apply, because the follower got a snapshot."""
 
     def acknowledge(self, matched: int) -> None:
-        """Release the entries up to `matched`."""
         while self.in_flight and self.in_flight[0][-1].index <= matched:
             last = self.in_flight.popleft()[-1]
             self.start = (last.index, last.term)
@@ -68,13 +67,11 @@ class CatchUp:
         return self.in_flight[-1]
 
     def rewind(self) -> None:
-        """Mark the entries in flight as unsent."""
         while self.in_flight:
             self.unsent.extendleft(reversed(self.in_flight.pop()))
         self.sent = self.start
 
     def pause(self) -> None:
-        """Stop sending, and free the entries in memory."""
         self.in_flight.clear()
         self.unsent.clear()
         self.sent = self.start
@@ -104,7 +101,6 @@ class CatchUps:
 
     @property
     def is_sending(self) -> bool:
-        """Whether any follower is receiving entries from the disk."""
         return bool(self._followers) and any(
             follower.is_sending for follower in self._followers.values()
         )
@@ -267,6 +263,5 @@ class CatchUps:
                 self._give_up(target)
 
     def clear(self) -> None:
-        """Release all entries, after losing leadership."""
         self._followers.clear()
         self._given_up.clear()

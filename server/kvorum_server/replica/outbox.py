@@ -105,8 +105,6 @@ class TurnBudget:
 
 
 class Outbox:
-    """The messages, replies and log records of one turn."""
-
     def __init__(
         self,
         budget: TurnBudget | None = None,
@@ -151,7 +149,6 @@ class Outbox:
     def send_message(
         self, peer: NodeId, group: GroupId, source: ReplicaId, target: ReplicaId, message: Message
     ) -> None:
-        """Like :meth:`send`, from the replica `source` to the replica `target`."""
         self.send(peer, Envelope(group, source, target, message))
 
     def reply(
@@ -192,7 +189,6 @@ class Outbox:
                 self.refusals[code] = self.refusals.get(code, 0) + 1
 
     def watched(self, connection: int) -> Watched:
-        """Return the watch output for `connection`, and create it on first use."""
         watched = self.watchers.get(connection)
         if watched is None:
             watched = self.watchers[connection] = Watched(connection)

@@ -113,7 +113,6 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether any queue has items or is paused."""
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:
@@ -139,7 +138,6 @@ class RoundRobin(Generic[Item]):
         return connection, request, item
 
     def first(self) -> Item:
-        """Return the item that ``take`` would return."""
         return next(iter(self._ready.values()))[0][1]
 
     def upcoming(self, count: int) -> list[Item]:
@@ -155,17 +153,14 @@ class RoundRobin(Generic[Item]):
         return items
 
     def pause(self, connection: int) -> None:
-        """Take no items of `connection` until :meth:`resume`."""
         self._paused.setdefault(connection, self._ready.pop(connection, deque()))
 
     def resume(self, connection: int) -> None:
-        """Undo :meth:`pause`."""
         queue = self._paused.pop(connection, None)
         if queue:
             self._ready[connection] = queue
 
     def forget(self, connection: int) -> list[Item]:
-        """Remove the queue of `connection`, and return its items."""
         queue = self._ready.pop(connection, None) or self._paused.get(connection) or ()
         self._paused.pop(connection, None)
         return [item for _, item in queue]
@@ -226,7 +221,6 @@ class ReadQueue:
         """The number of unanswered queries, in all stages."""
 
     def set_limits(self, config: Config) -> None:
-        """Switch to `config` after a cluster limit was raised."""
         self._config = config
 
     # --- Waiting for the read index ---
@@ -490,7 +484,6 @@ class ReadQueue:
         self._ranges.pause(connection)
 
     def resume(self, connection: int) -> None:
-        """Undo :meth:`pause`."""
         self._points.resume(connection)
         self._ranges.resume(connection)
 

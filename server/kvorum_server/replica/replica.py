@@ -80,8 +80,6 @@ allows for a turn during the sync.
 
 
 class Replica(ReplicaBase):
-    """Applies committed entries, and drives consensus, requests, snapshots and state checks."""
-
     def __init__(
         self,
         *,
@@ -209,7 +207,6 @@ class Replica(ReplicaBase):
     # --- Membership ---
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRejection:
-        """Append and return an entry with `configuration`, or return why that is not possible."""
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
     def caught_up(self) -> set[ReplicaId]:

@@ -125,7 +125,6 @@ class Requests:
         """``finish`` commands of transactions. They wait up to one tick to share an entry."""
 
     def set_limits(self, config: Config) -> None:
-        """Switch to `config` after a cluster limit was raised."""
         self._batcher.set_limits(config)
         self._urgent.set_limits(config)
         self.reads.set_limits(config)
@@ -537,7 +536,6 @@ class Requests:
             position += len(ids)
 
     def reply_to_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
-        """Send one of `results` for each command in `batch`."""
         replica = self._replica
         position = 0
         # `applied` does not include the entry of `batch` yet.
@@ -613,7 +611,6 @@ class Requests:
             self._replica.reply(connection, [request], [result], outbox)
 
     def check_invariants(self, *, is_leader: bool) -> None:
-        """Raise AssertionError if the pending commands are inconsistent with the role."""
         assert self._pending_commands >= 0
         assert not self._pending or is_leader
 

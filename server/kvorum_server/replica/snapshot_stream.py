@@ -94,7 +94,6 @@ class SnapshotSender:
 
     @property
     def can_produce(self) -> bool:
-        """Whether a chunk must be resent, or rows remain and the window has capacity."""
         if self._resend_from is not None:
             return True
         return self._rows is not None and len(self._unacknowledged) < self._config.snapshot_window
@@ -155,7 +154,6 @@ class SnapshotSender:
         return self._idle_ticks < self.timeout_ticks
 
     def close(self) -> None:
-        """Discard the buffered chunks, and release the engine's view."""
         self._rows = None
         self._unacknowledged.clear()
         self._resend_from = None

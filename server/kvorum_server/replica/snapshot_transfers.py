@@ -165,16 +165,13 @@ class SnapshotTransfers:
 
     @property
     def chunks_in_flight(self) -> int:
-        """The highest number of unacknowledged chunks of any outgoing transfer."""
         return max((sender.chunks_in_flight for sender in self._senders.values()), default=0)
 
     @property
     def has_work(self) -> bool:
-        """Whether more snapshot chunks can be sent now."""
         return self._budget > 0 and any(sender.can_produce for sender in self._senders.values())
 
     def acknowledged(self, source: ReplicaId, message: SnapshotResponse) -> None:
-        """Handle a follower's response to a snapshot chunk."""
         sender = self._senders.get(source)
         if sender is None or sender.transfer != message.transfer:
             return
@@ -290,7 +287,6 @@ class SnapshotTransfers:
         return receiver
 
     def abandon(self) -> None:
-        """Cancel the incoming snapshot transfer, and mark the rows received so far for deletion."""
         if self.receiver is not None:
             self._abandoned_spaces.append(self.receiver.space)
             self.receiver = None

@@ -296,7 +296,6 @@ class StateCheck:
         )
 
     def request(self) -> None:
-        """Start a check soon, on behalf of an operator."""
         self._wanted = True
 
     def receive(self, source: ReplicaId, message: StateHash, outbox: Outbox) -> None:

@@ -109,7 +109,6 @@ class StateHasher:
     __slots__ = ("_rows", "_sum", "_view", "index")
 
     def __init__(self, *, index: int, view: EngineSnapshot, space: int) -> None:
-        """Prepare to hash `space` in `view`, a snapshot of the state at the entry `index`."""
         self.index = index
         self._view = view
         self._rows = _marked_rows(view, space)

@@ -21,7 +21,6 @@ ERROR: Final = b"\n"
 
 
 def errors_in(results: list[bytes]) -> int:
-    """Return how many of the encoded `results` are errors."""
     return [result[:1] for result in results].count(ERROR)
 
 
@@ -50,7 +49,6 @@ class LogTimings:
         return _moment_of(self._durable, index), _moment_of(self._committed, index)
 
     def forget(self) -> None:
-        """Discard all moments, after losing leadership."""
         self._durable.clear()
         self._committed.clear()
 

@@ -165,7 +165,6 @@ def _check_log_exists(data: Path) -> None:
 
 @contextlib.contextmanager
 def _usable(directory: Path) -> Iterator[None]:
-    """Raise DirectoryUnusable for `directory` if the ``with`` block raises OSError."""
     try:
         yield
     except OSError as error:
@@ -177,7 +176,6 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raise IncompleteDirectory if the database belongs to a node other than `identity`."""
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
@@ -239,7 +237,6 @@ def _write_owner(path: Path, identity: NodeId) -> None:
 
 
 def record_owner(data: Path, identity: NodeId) -> None:
-    """Write `identity` to ``identity.txt``, unless that file already holds a valid one."""
     path = data / STATE_DIRECTORY / IDENTITY_FILE
     if not _owner(path):
         _write_owner(path, identity)
@@ -254,7 +251,6 @@ class DirectoryMonitor:
         }
 
     def check(self) -> None:
-        """Raise DirectoryGone if a directory is no longer the one that the node opened."""
         for path, inode in self._inodes.items():
             if _inode(path) != inode:
                 raise DirectoryGone(str(path))

@@ -34,9 +34,7 @@ class DiskFile(Protocol):
         """Make the next read of synced data come from the device, if the system supports that."""
         ...
 
-    def size(self) -> int:
-        """Return the length of the file."""
-        ...
+    def size(self) -> int: ...
 
     def close(self) -> None:
         """Close the file without syncing it."""

@@ -23,8 +23,6 @@ RESERVED_SPACE = 0xFFFFFFFF
 
 @dataclass(frozen=True, slots=True)
 class EngineStats:
-    """The engine's disk and memory use."""
-
     disk_bytes: int
     memory_bytes: int
 
@@ -124,9 +122,7 @@ class Engine(Protocol):
         """Make all previous writes durable. Slow; releases the GIL and runs in its own thread."""
         ...
 
-    def drop(self, space: int) -> None:
-        """Delete all rows of `space`."""
-        ...
+    def drop(self, space: int) -> None: ...
 
     def take_dropped_bytes(self, live_spaces: Collection[int]) -> int:
         """Estimate how many bytes of the files belong to the spaces dropped since the last call.

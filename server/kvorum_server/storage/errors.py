@@ -25,8 +25,6 @@ class StorageError(Exception):
 
 
 class DirectoryInUse(StorageError):
-    """Another process has locked the data directory."""
-
     def __init__(self, directory: str) -> None:
         super().__init__(
             f"{directory} is in use by another kvorum-server; stop it first, or choose another "
@@ -36,8 +34,6 @@ class DirectoryInUse(StorageError):
 
 
 class DirectoryUnusable(StorageError):
-    """The data directory cannot be created, read, written or locked."""
-
     def __init__(
         self,
         directory: str,
@@ -97,8 +93,6 @@ class CorruptRecord(StorageError):
 
 
 class NewerFormat(StorageError):
-    """A file has a newer format than this program supports."""
-
     def __init__(self, file: str, found: int, known: int) -> None:
         super().__init__(
             f"{file} has format {found}, but this release supports formats up to {known}: it was "

@@ -23,8 +23,6 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 class LocalFile:
-    """A ``DiskFile`` that is accessed through its descriptor."""
-
     __slots__ = ("_descriptor",)
 
     def __init__(self, descriptor: int) -> None:
@@ -153,7 +151,6 @@ class FileDisk:
         return stats.f_blocks * stats.f_frsize
 
     def close(self) -> None:
-        """Close the directory and release its lock."""
         os.close(self._lock)
         os.close(self._directory)
 
@@ -191,7 +188,6 @@ class ReadOnlyDisk:
             raise
 
     def open(self, name: str) -> LocalFile:
-        """Open an existing file read-only. Raise FileNotFoundError if it is missing."""
         file = LocalFile(os.open(self.path / name, os.O_RDONLY | os.O_CLOEXEC))
         self._descriptors.append(file)
         return file
@@ -205,7 +201,6 @@ class ReadOnlyDisk:
         )
 
     def close(self) -> None:
-        """Close all files opened through this object, and release the directory's file lock."""
         for file in self._descriptors:
             file.close()
         if self._lock is not None:

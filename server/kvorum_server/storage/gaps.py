@@ -86,6 +86,5 @@ class Gaps:
                 self.found(key, after)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if a gap is empty, or overlaps or adjoins another."""
         bounds = [bound for pair in zip(self._starts, self._ends, strict=True) for bound in pair]
         assert all(low < high for low, high in pairwise(bounds))

@@ -442,7 +442,6 @@ class LiveEntries:
         return 0
 
     def needed_by(self, segment: int, state: LogState) -> frozenset[GroupId]:
-        """Return the groups that have uncompacted entries in `segment`."""
         return frozenset(
             group
             for group, (_, highest) in self._segments[segment].items()

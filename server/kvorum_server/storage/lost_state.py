@@ -29,7 +29,6 @@ BATCH_BYTES = 1 << 20
 
 
 def without_states(recovered: Recovered) -> Recovered:
-    """Return a copy of `recovered` in which every replica has lost its state."""
     replicas = {
         group: replace(replica, state_lost=True) for group, replica in recovered.replicas.items()
     }
@@ -45,7 +44,6 @@ def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | Non
 
 
 def has_whole_log(replica: RecoveredReplica) -> bool:
-    """Return whether the log of `replica` was never compacted."""
     return replica.log_start[0] == 0
 
 
@@ -66,7 +64,6 @@ def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica,
 
 
 def awaiting_snapshot(recovered: Recovered) -> list[RecoveredReplica]:
-    """Return the replicas that have lost their state and cannot rebuild it from their log."""
     replicas = recovered.replicas.values()
     return [replica for replica in replicas if replica.state_lost and not has_whole_log(replica)]
 
@@ -161,7 +158,6 @@ def store_rows(engine: Engine, space: int, rows: Iterable[tuple[bytes, bytes]]) 
 
 
 def _other_voters(replica: RecoveredReplica) -> frozenset[int]:
-    """Return the other voters in the newest configuration in the log of `replica`."""
     configuration = replica.configuration
     for entry in replica.entries:
         if entry.kind is EntryKind.CONFIGURATION:

@@ -134,8 +134,6 @@ class EntriesAppended:
 
 @dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class HardStateChanged:
-    """A replica's new term, vote and commit index."""
-
     group: GroupId
     replica: ReplicaId
     hard_state: HardState
@@ -321,7 +319,6 @@ def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
 
 
 def frame_of(record: Record) -> Frame:
-    """Return `record` in stored form."""
     return (*address(record), encode(record))
 
 
@@ -440,7 +437,6 @@ def _decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Recor
 
 
 def decode_configuration(encoded: bytes) -> Configuration:
-    """Decode a configuration from a record body. Raise CorruptRecord if it is invalid."""
     try:
         return Configuration.decode(encoded)
     except DecodeError as error:

@@ -58,11 +58,9 @@ class RetainedSegments:
         self._live.forget(segment.number)
 
     def unneeded(self) -> list[int]:
-        """Return the numbers of the retained segments that no follower needs."""
         return [number for number in self.sizes if not self._is_needed(number)]
 
     def remove_unneeded(self) -> None:
-        """Delete some of the segments that no follower needs."""
         for number in self.unneeded()[:REMOVALS_PER_SYNC]:
             self._disk.remove(retained_name(number))
             self.size_bytes -= self.sizes.pop(number)

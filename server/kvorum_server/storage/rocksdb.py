@@ -142,7 +142,6 @@ class RocksEngine:
         self._flushing = threading.RLock()
         self._manual_compaction = ManualCompaction(self._database)
         self._gaps = Gaps()
-        """The key ranges that contain only tombstones, which scans skip."""
         self._dropped: list[int] = []
         self._writes = 0
         """A counter by which a scan detects that the database has changed since it started."""

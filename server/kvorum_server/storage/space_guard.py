@@ -148,7 +148,6 @@ class SpaceGuard:
         )
 
     def count_held(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Add `rows` to the size of the next flush."""
         for key, value in rows.items():
             size = len(value or b"")
             replaced = self._held.get(key)
@@ -158,7 +157,6 @@ class SpaceGuard:
             self._held[key] = size
 
     def count_dropped(self, prefix: bytes) -> None:
-        """Remove the values under `prefix` from the size of the next flush."""
         self.count_held({key: None for key in self._held if key.startswith(prefix)})
 
     def can_flush(self, free_bytes: int) -> bool:
@@ -175,7 +173,6 @@ class SpaceGuard:
         self._value_bytes = 0
 
     def flush_ended(self) -> None:
-        """Stop counting the rows that the flush has written."""
         self._earlier_bytes = 0
 
     def flush_bytes(self) -> int:

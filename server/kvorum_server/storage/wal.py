@@ -164,7 +164,6 @@ class WriteAheadLog:
 
     @property
     def durable_end(self) -> Position:
-        """The position up to which the log is synced."""
         return self._durable
 
     @property
@@ -487,7 +486,6 @@ class WriteAheadLog:
             raise DiskFailure("cannot write the write-ahead log", str(error)) from error
 
     def _allocate_spares(self) -> None:
-        """Create segments until there are ``SPARE_SEGMENTS`` spares or the disk is full."""
         while len(self._spares) < SPARE_SEGMENTS:
             number = self._segments[-1].number + len(self._spares) + 1
             try:

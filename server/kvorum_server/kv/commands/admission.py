@@ -141,7 +141,6 @@ class Admission:
         return None
 
     def check_txn_query(self, txn: Txn) -> None:
-        """Raise Rejection unless `txn` is valid and only reads."""
         if not is_read_only(txn):
             raise _invalid("a txn in a query may only read; send a txn that writes as a command")
         self._request(txn.ByteSize())

@@ -217,7 +217,6 @@ class LockTable:
 
 
 def locked() -> Rejection:
-    """Return the Rejection for a request that conflicts with a lock."""
     return Rejection(
         ErrorCode.LOCKED,
         "a key is locked by a transaction that is committing; try again",

@@ -104,7 +104,6 @@ class Operations:
         result.put.revision = versions.revision_so_far
 
     def _sequential(self, prefix: bytes) -> bytes:
-        """Return `prefix` followed by the next revision as 16 hex digits."""
         key = prefix + b"%016x" % (self._versions.revision + 1)
         self.check_written(key)
         return key
@@ -315,7 +314,6 @@ class Operations:
     # --- Reading inside a transaction ---
 
     def check_compare(self, compare: Compare) -> None:
-        """Raise LOCKED if `compare` reads a key that has a write lock."""
         # The transaction may have committed in another partition without its writes being applied
         # here yet. The stored value of a locked key may therefore be out of date.
         if self._locks.held:
@@ -374,7 +372,6 @@ def check_revision(versions: Versions, revision: int, rejects_hidden: bool = Fal
 
 
 def compacted(revision: int, compacted_revision: int) -> Rejection:
-    """Return the Rejection for a compacted `revision`, with the oldest available revision."""
     oldest = max(compacted_revision, FIRST_REVISION)
     return Rejection(
         ErrorCode.COMPACTED,

@@ -23,8 +23,6 @@ from kvorum_server.storage.rows import is_single_key
 
 
 class OverdueKeys:
-    """Finds the overdue keys of commands and queries."""
-
     __slots__ = ("_awaited", "_leases", "_locks", "_versions")
 
     def __init__(self, versions: Versions, leases: LeaseTable, locks: LockTable) -> None:

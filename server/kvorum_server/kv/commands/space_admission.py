@@ -197,7 +197,6 @@ class DeletePacing:
 
     @property
     def is_paused(self) -> bool:
-        """Whether deletes must wait."""
         return self.revision > 0 or self._is_step_over()
 
     def admit(self, submission: Submission) -> Error | None:

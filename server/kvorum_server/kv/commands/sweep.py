@@ -88,8 +88,6 @@ def spend_old_bytes(budget: Budget, size: int) -> None:
 
 
 class Sweep:
-    """The deletes that the last command has left for later steps."""
-
     __slots__ = (
         "_key",
         "_leases",
@@ -197,7 +195,6 @@ class Sweep:
         return filter(self._locks.may_write, keys) if self._locks.held else keys
 
     def covers(self, key: bytes) -> bool:
-        """Return whether `key` is in a scheduled range."""
         deletes = [command.delete_range for command in self.pending]
         return any(is_in_range(key, delete.key, delete.range_end) for delete in deletes)
 

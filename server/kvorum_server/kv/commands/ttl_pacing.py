@@ -39,8 +39,6 @@ SLOW_DOWN: Final = Error(
 
 
 class TtlPacing:
-    """The debts of the leader's connections."""
-
     __slots__ = ("_debt_max", "_debts", "_versions")
 
     def __init__(self, versions: Versions) -> None:

@@ -48,8 +48,8 @@ class TxnExecution:
     All compares and operations share these limits:
 
     * ``range_keys_max`` limits the keys that are compared or deleted. From feature level 6,
-      compares and atomic range deletions each have the higher limit ``sweep_keys_max``, unless the
-      deletion returns previous values.
+      compares and atomic range deletions each have the higher limit ``sweep.sweep_keys_max``,
+      unless the deletion returns previous values.
     * ``scan_page_keys_max`` and ``scan_page_bytes_max`` limit the returned items.
 
     A range read that reaches a limit returns a partial result and a key to continue from. If an
@@ -94,7 +94,6 @@ class TxnExecution:
             raise
 
     def read(self, txn: Txn, result: Result) -> None:
-        """Run the read-only `txn` outside the log, and fill in `result`."""
         self._run(self._choose(txn), result)
 
     def _run(self, path: Path, result: Result) -> None:
@@ -154,7 +153,6 @@ class TxnExecution:
                 raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        """Raise Rejection if an earlier operation of this txn has changed `key`."""
         # Duplicate writes to keys that the command names are rejected before it enters the log. A
         # check is needed here only after an operation whose keys were unknown then: a lease
         # revocation, or a sequential put (which appends the revision to its key).

@@ -257,7 +257,6 @@ class LeaseTable:
         self._next_identity = id_offset + (index << POSITION_BITS)
 
     def finish_entry(self) -> None:
-        """Write or delete the row of every lease that the current log entry changed."""
         assert self._undo is None, "a transaction is still open"
         for identity in self._changed:
             key = self._prefix + LEASE_ID.pack(identity)
@@ -278,12 +277,10 @@ class LeaseTable:
         self._undo = {}
 
     def end_transaction(self) -> None:
-        """Keep the changes made since ``begin_transaction``."""
         self._undo = None
         self._undo_keys = []
 
     def roll_back(self) -> None:
-        """Undo all changes since ``begin_transaction``."""
         assert self._undo is not None, "no transaction is open"
         leases = self._undo
         keys = self._undo_keys
@@ -458,7 +455,6 @@ class LeaseTable:
         return left
 
     def keys(self, identity: int, count_max: int, first: bytes = b"") -> list[bytes]:
-        """Return up to `count_max` keys of a lease in key order, starting at `first`."""
         return list(islice(self.iter_keys(identity, first), count_max))
 
     def indexed_key(self, identity: int) -> bytes | None:
@@ -609,7 +605,6 @@ class LeaseTable:
         return leases
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the leases or their heap contradict the rows."""
         assert not self._changed, "an entry is in progress"
         assert self._leases == self._load(), "the leases differ from the rows"
         self._ttls.check_invariants()

@@ -18,7 +18,6 @@ class Owners:
         self.by_user: dict[int, set[int]] = {}
 
     def move(self, identity: int, source: int, target: int) -> None:
-        """Change the owner of `identity` from the user `source` to the user `target`."""
         if source == target:
             return
         if source:
@@ -33,7 +32,6 @@ class Owners:
         return len(self.by_user.get(user, ()))
 
     def owned_by(self, users: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """Yield (user, id) for each id that one of `users` owns."""
         for user in users:
             for identity in self.by_user.get(user, ()):
                 yield user, identity

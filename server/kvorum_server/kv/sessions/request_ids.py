@@ -81,7 +81,6 @@ def _name(request: RequestId, user: int) -> bytes:
 
 
 def _id_prefix(request: RequestId) -> bytes:
-    """Return the request id in a fixed-length encoding."""
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
@@ -203,7 +202,6 @@ class RequestIds:
         return len(key) - len(self._prefix) + len(row)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the total size differs from that of the rows."""
         rows = self._overlay.scan(self._row_key(0, b""), self._end)
         assert self._bytes == sum(self._size(key, row) for key, row in rows), (
             "the total size is wrong"

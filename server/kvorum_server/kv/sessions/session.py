@@ -125,7 +125,6 @@ class Session:
         self.acknowledged_below = below
 
     def keep(self, sequence: int, result: bytes) -> None:
-        """Store `result` for the retries of `sequence`."""
         assert sequence >= self.acknowledged_below, "the sequence is already acknowledged"
         assert sequence not in self.results, "the sequence already has a result"
         self.results[sequence] = result
@@ -276,7 +275,6 @@ class SessionTable:
             self._remove(session)
 
     def finish_entry(self) -> None:
-        """Write a row for each session that the entry has used."""
         for identity in sorted(self._touched):
             session = self._touched[identity]
             self._write(session)
@@ -354,7 +352,6 @@ class SessionTable:
         return OrderedDict((session.identity, session) for session in ordered)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the sessions or their order differ from the rows."""
         assert not self._touched, "an entry is in progress"
         loaded = self._load()
         assert list(loaded) == list(self._sessions), "sessions must be ordered by last use"

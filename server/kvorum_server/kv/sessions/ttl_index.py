@@ -89,7 +89,6 @@ class TtlIndex:
             self.counts[owner] = count
 
     def store(self) -> None:
-        """Write the rows of the changed leases."""
         self._loaded.clear()
         if not self._changed:
             return
@@ -177,7 +176,6 @@ class TtlIndex:
         return {_second(key): TTL_COUNT.unpack(row)[0] for key, row in self._owner_rows(0)}
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the indexes or the counts contradict the leases."""
         counts: dict[int, int] = {}
         expected: list[bytes] = []
         for identity, lease in self.above(0):

@@ -46,8 +46,6 @@ class Decision(NamedTuple):
 
 
 class Decisions:
-    """The outcome records of one group."""
-
     __slots__ = (
         "_backlog",
         "_end",
@@ -75,7 +73,6 @@ class Decisions:
         """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
-        """Return a transaction's recorded outcome, or PENDING if there is no record."""
         row = self._overlay.get(self._key(identity))
         return PENDING if row is None else _outcome_of(row)
 
@@ -86,7 +83,6 @@ class Decisions:
         since: int,
         participants: tuple[GroupId, ...],
     ) -> None:
-        """Store an outcome with its unfinished `participants`."""
         row = DECIDED_ROW.pack(outcome, since, identity.primary)
         row += b"".join(map(PARTICIPANT.pack, participants))
         self._overlay.put(self._key(identity), row)
@@ -170,7 +166,6 @@ class Decisions:
         return unsettled
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the transaction outcomes in memory and in storage differ."""
         assert self.unsettled == self._load(), "unsettled records differ from the rows"
 
 

@@ -12,8 +12,6 @@ Span = tuple[bytes, bytes]
 
 
 class KeySet(NamedTuple):
-    """A set of keys, stored as individual keys and key ranges."""
-
     keys: frozenset[bytes]
     ranges: frozenset[Span]
 
@@ -41,15 +39,12 @@ def key_set(spans: Iterable[Span]) -> KeySet:
 
 
 class Footprint(NamedTuple):
-    """The keys that a request reads, and those that it writes."""
-
     reads: KeySet
     writes: KeySet
     is_backup: bool = False
     """Whether the request is a backup's read lock on all keys."""
 
     def conflicts_with(self, other: "Footprint") -> bool:
-        """Return whether either request writes a key that the other reads or writes."""
         return (
             self.writes.overlaps(other.reads)
             or self.writes.overlaps(other.writes)
@@ -57,7 +52,6 @@ class Footprint(NamedTuple):
         )
 
     def size_bytes(self) -> int:
-        """Return the total length of all keys and range ends."""
         return sum(
             sum(map(len, side.keys)) + sum(len(start) + len(end) for start, end in side.ranges)
             for side in (self.reads, self.writes)
@@ -69,7 +63,6 @@ def footprint_of_range(start: bytes, range_end: bytes) -> Footprint:
 
 
 def footprint_of_part(part: TransactionPart) -> Footprint:
-    """Return the keys that a transaction reads and writes in one group."""
     reads = [(read.key, b"") for read in part.reads]
     reads += [(scan.key, scan.range_end) for scan in part.scans]
     if part.everything:

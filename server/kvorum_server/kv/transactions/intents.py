@@ -16,8 +16,6 @@ from kvorum_server.types import TO_THE_END
 
 
 class Intents:
-    """Checks that a transaction can commit in one group, and writes its changes there."""
-
     __slots__ = ("_leases", "_locks", "_operations", "_versions")
 
     def __init__(

@@ -131,8 +131,6 @@ class QueueEntry:
 
 
 class LockQueue:
-    """Orders the requests that compete for locked keys in one group, so that none starves."""
-
     __slots__ = (
         "_by_key",
         "_entries",
@@ -231,7 +229,6 @@ class LockQueue:
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
 
     def leave(self, footprint: Footprint) -> None:
-        """Remove the waiter of a request that is no longer blocked, if it has one."""
         entry = self._entries.get(footprint)
         if entry is not None:
             self._remove(entry)
@@ -331,7 +328,6 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether no older, unexpired reservation conflicts with `own`."""
         # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(
             entry.is_reservation
@@ -374,7 +370,6 @@ class LockQueue:
             entry.is_released = True
 
     def is_reserved(self, ticket: bytes, log_time: int) -> bool:
-        """Return whether the reservation `ticket` exists and is neither released nor expired."""
         entry = self._entries.get(ticket)
         return entry is not None and not entry.is_released and log_time <= entry.until
 
@@ -404,7 +399,6 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the reservation or the waiter of `submission`, or None."""
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
         if reservation is not None:
@@ -447,7 +441,6 @@ class LockQueue:
     # --- Entries ---
 
     def prune(self, log_time: int) -> None:
-        """Remove the expired entries."""
         if log_time < self._prune_at:
             return
         self._prune_at = log_time + PRUNE_INTERVAL_MS

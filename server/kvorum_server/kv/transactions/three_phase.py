@@ -106,7 +106,6 @@ class Phases:
         return True
 
     def others(self, number: bytes) -> tuple[GroupId, ...]:
-        """Return the participants other than this group."""
         return tuple(group for group in self._phases[number].participants if group != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
@@ -217,7 +216,6 @@ class Phases:
         return {key[len(self._prefix) :]: Phase.FromString(row) for key, row in rows}
 
     def check_invariants(self, prepared: Container[bytes]) -> None:
-        """Raise AssertionError if the phases differ from the rows."""
         assert self._phases == self._load(), "the phases differ from the rows"
         assert all(number in prepared for number in self._phases), "a phase has no prepared row"
 

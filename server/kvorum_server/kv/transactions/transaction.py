@@ -79,8 +79,6 @@ class Prepared(NamedTuple):
 
 
 class Transactions:
-    """A group's transaction state and the handlers of its transaction commands."""
-
     __slots__ = (
         "_backlog",
         "_config",
@@ -560,7 +558,6 @@ class Transactions:
             yield number, Prepared(prepare.transaction, since, prepare.author), prepare.part
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the transactions or their locks differ from the rows."""
         self._phases.check_invariants(self._prepared)
         self._decisions.check_invariants()
         loaded = {number: (prepared, part) for number, prepared, part in self._load_prepared()}

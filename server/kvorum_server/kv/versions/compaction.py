@@ -125,7 +125,6 @@ class Cleaner:
         self._holds[compacted_revision] = self._holds.get(compacted_revision, 0) + 1
 
     def release(self, compacted_revision: int) -> None:
-        """Undo one :meth:`hold`."""
         self._holds[compacted_revision] -= 1
         if not self._holds[compacted_revision]:
             del self._holds[compacted_revision]

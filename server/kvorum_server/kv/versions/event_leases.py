@@ -38,5 +38,4 @@ def event_leases(
 
 
 def leases_by_position(trailer: EventTrailer) -> dict[int, EventLeases]:
-    """Return the records of an event row, by the position of their events in the row."""
     return {record.position: record for record in trailer.leases}

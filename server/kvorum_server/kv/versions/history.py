@@ -1,8 +1,8 @@
 """Reads keys as they were at a past revision.
 
 Compacted versions of a key may still be in storage, because each replica deletes them later and at
-its own pace. They are returned only to a query with ``includes_compacted``. Other reads below the
-compacted revision are rejected, and a read at a later revision finds a newer version of the key
+its own pace. They are returned only to a query with ``Range.includes_compacted``. Other reads below
+the compacted revision are rejected, and a read at a later revision finds a newer version of the key
 first.
 
 A range read still has to step over those versions, so the number of rows that it reads differs
@@ -38,8 +38,8 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""The cost, in scanned rows, of following a history row's pointer to its event (see ``rows``). This
-reads a whole event row, which holds up to 64 KiB of small values.
+"""The cost, in scanned rows, of following a history row's pointer to its event (see
+``kv/rows.py``). This reads a whole event row, which holds up to 64 KiB of small values.
 """
 
 
@@ -62,8 +62,6 @@ A bare None stands for skipped data, so that a scan can pause.
 
 
 class History:
-    """Reads the past versions of a group's keys."""
-
     __slots__ = ("_current_prefix", "_event_end", "_event_prefix", "_history_prefix", "space")
 
     def __init__(self, space: int) -> None:

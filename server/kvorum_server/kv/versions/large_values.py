@@ -42,7 +42,6 @@ def has_value_row(version: bytes) -> bool:
 
 
 def is_reference(version: bytes) -> bool:
-    """Return whether `version` is a reference without its value."""
     return len(version) == REFERENCE_BYTES and has_value_row(version)
 
 
@@ -52,12 +51,10 @@ def value_bytes(reference: bytes) -> int:
 
 
 def value_row_key(space: int, revision: int, escaped: bytes) -> bytes:
-    """Return the key in the value table for the user key `escaped`, written at `revision`."""
     return table_prefix(space, Table.VALUE) + REVISION.pack(revision) + escaped
 
 
 def large_key(space: int, current_key: bytes) -> bytes:
-    """Return the key in the large table for `current_key`, a row key of the current table."""
     return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
 
 

@@ -1,9 +1,9 @@
 """Writes to the multi-version key-value store. Every change has a revision, and old versions are
 kept.
 
-A write updates three tables (see ``rows``). The *current* table gets the new version. The *history*
-table gets the replaced version, normally as a pointer to its event. The *event* table records the
-change for watches.
+A write updates three tables (see ``kv/rows.py``). The *current* table gets the new version. The
+*history* table gets the replaced version, normally as a pointer to its event. The *event* table
+records the change for watches.
 
 Reads of the current state never touch old versions, so their cost does not depend on how often a
 key was overwritten.
@@ -186,20 +186,17 @@ class Versions:
         return max(self.compacted_revision, self._hidden_revision)
 
     def hide(self, revision: int) -> None:
-        """Hide the revisions below `revision` from etcd's API."""
         self._hidden_revision = revision
         self._overlay.put(table_prefix(self.space, Table.META) + HIDDEN, REVISION.pack(revision))
 
     # --- Entries and transactions ---
 
     def begin_entry(self, stamp: int, level: int) -> None:
-        """Start an entry with the log time `stamp` and the feature level `level`."""
         assert not self._changed, "the previous entry has uncommitted writes"
         self._stamp = stamp
         self._level = level
 
     def finish_entry(self) -> None:
-        """Write the event rows of the entry."""
         assert not self._changed, "the entry has uncommitted writes"
         assert self._undo is None, "a transaction is still open"
         if not self._chunks[0]:
@@ -292,7 +289,6 @@ class Versions:
         )
 
     def roll_back(self) -> None:
-        """Undo all writes since ``begin_transaction``."""
         assert self._undo is not None, "no transaction is open"
         for key, row in reversed(self._undo):
             if key.startswith(self._current_prefix):
@@ -359,7 +355,6 @@ class Versions:
             yield unescape(row_key[PREFIX_BYTES:]), version
 
     def values(self, view: RowSource) -> Values:
-        """Return a reader for the large values of the rows in `view`."""
         return Values(view, self.space, self._cache)
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
@@ -395,7 +390,8 @@ class Versions:
             create_revision, previous, number, old_lease, chunk, offset = VERSION.unpack_from(old)
             old = self._supersede(escaped, old, previous, revision, chunk, offset)
             if chunk == REFERENCE_CHUNK:
-                # The sign marks a replaced value that has a row in the value table (see `rows`).
+                # The sign marks a replaced value that has a row in the value table (see
+                # `kv/rows.py`).
                 previous = -previous
             number += 1
         record: EventLeases | None = None
@@ -484,7 +480,7 @@ class Versions:
     ) -> bytes:
         """Add the event of a write, and return its version: the header and `value`, or a reference
         to a value of `referenced_bytes`. `number` is the version counter, and `previous` is the
-        event's field of that name (see ``rows``).
+        event's field of that name (see ``kv/rows.py``).
         """
         size = EVENT.size + len(key) + VERSION.size + len(value)
         parts = self._chunks[-1]
@@ -562,6 +558,5 @@ def value_of(version: bytes) -> bytes:
 
 
 def lease_of(version: bytes) -> int:
-    """Return the lease id in `version`, or 0."""
     lease: int = REVISION.unpack_from(version, 24)[0]  # the fourth field of `VERSION`
     return lease

@@ -71,11 +71,10 @@ class PastRange:
         """
         if tombstones is not None:
             self._deletes = {key[PREFIX_BYTES : -REVISION.size] for key in tombstones}
-        # A query with `includes_compacted` may precede the oldest event.
+        # A query with `Range.includes_compacted` may precede the oldest event.
         self._has_events = query.revision >= versions.compacted_revision
 
     def rows(self) -> Rows:
-        """Yield the rows that the range had at its revision."""
         query = self._query
         absent_keys = 0
         # A count must be complete, and `next_key` must not reveal a key that the user cannot read.

@@ -73,7 +73,6 @@ class PrefetchedRows:
         return self._held_bytes >= HELD_BYTES_MAX
 
     def must_pause(self) -> bool:
-        """Return whether the caller must yield before its next read."""
         return self.is_full() or self.time_slice.is_over()
 
     def want(self, row_key: bytes, depth: int) -> None:

@@ -59,7 +59,6 @@ class Marks:
         return marks
 
     def add(self, query: Range, revision: int, marks: dict[bytes, int]) -> None:
-        """Keep `marks`. At the limit, forget those of the least recently used range."""
         self._marks.setdefault(_name_of(query, revision), {}).update(marks)
         if len(self._marks) > COUNTS_MAX:
             del self._marks[next(iter(self._marks))]

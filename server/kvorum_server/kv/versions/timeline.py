@@ -39,7 +39,6 @@ def time_prefix(time_us: int, level: int) -> bytes:
 
 
 def trailer_of(row: bytes) -> EventTrailer:
-    """Return the trailer of the event row `row`. It is empty if the row has none."""
     # This takes two slices, because code compiled with mypyc fails on a slice whose start is after
     # its end.
     tail = row[events_end(row) :]
@@ -148,7 +147,6 @@ class Timeline:
         self.author = self._user_author
 
     def note(self, revision: int) -> None:
-        """Record that `author` has written `revision`."""
         previous = self._authors[-1][1] if self._authors else NO_AUTHOR
         if self.author is not previous:
             self._authors.append((revision, self.author))

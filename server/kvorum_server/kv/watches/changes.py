@@ -63,7 +63,8 @@ class Changes:
         self.oldest_revision = versions.compacted_revision + 1
         """The first revision after the last compaction, as of the last call of :meth:`listen`.
 
-        A watch without ``includes_compacted`` fails if it needs events from before this revision.
+        A watch without ``WatchFilter.includes_compacted`` fails if it needs events from before this
+        revision.
         """
         self.visible_revision = versions.visible_revision
         """The last compacted or hidden revision, as of the same call."""
@@ -77,7 +78,7 @@ class Changes:
         """Return the first revision whose watch events are all stored and not hidden.
 
         This is normally the revision of the last compaction, because compaction keeps the events of
-        that revision. A watch with the option ``includes_compacted`` may start there.
+        that revision. A watch with the option ``WatchFilter.includes_compacted`` may start there.
         """
         cursor = self._engine.get(table_prefix(self._versions.space, Table.META) + CLEARED)
         last_deleted: int = EVENT_KEY.unpack_from(cursor)[0] if cursor else 0
@@ -101,7 +102,6 @@ class Changes:
         self.visible_revision = self._versions.visible_revision
 
     def ignore(self) -> None:
-        """Stop buffering recent watch events in memory, until the next :meth:`listen`."""
         self._versions.recent = None
         self._versions.replaced = {}
 
@@ -144,7 +144,6 @@ class Changes:
             self._marks.append((position, row_key))
 
     def is_buffered(self, position: Position) -> bool:
-        """Return whether the events from `position` on are in memory."""
         return self._versions.recent is not None and position == self._recent_from
 
     def time_slice(self) -> TimeSlice:

@@ -37,8 +37,6 @@ JOINED_BYTES_MAX = 512 * 1024
 
 @dataclass(frozen=True, slots=True)
 class WatchFilter:
-    """The key range and options of a watch."""
-
     key: bytes
     range_end: bytes
     """The exclusive end: empty for a single key, or a zero byte for no upper bound."""
@@ -54,8 +52,6 @@ class WatchFilter:
 
 @dataclass(slots=True, eq=False)
 class GroupWatch:
-    """One client's watch in one group."""
-
     connection: int
     number: int
     """The watch's id, which is unique within ``connection``."""
@@ -215,7 +211,6 @@ class GroupWatches:
         self.members[watch] = None
 
     def end(self, watch: GroupWatch) -> None:
-        """Stop delivering events to `watch` and unregister it permanently."""
         self.park(watch)
         del self.members[watch]
 
@@ -250,7 +245,6 @@ class GroupWatches:
     # --- Delivery ---
 
     def has_work(self, changes: Changes) -> bool:
-        """Return whether any active watch is behind the latest event."""
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:

@@ -18,12 +18,8 @@ KEY_SPACE_END = b"\x00"
 
 
 class WatchedRange(Protocol):
-    """The key range of a watch."""
-
     @property
-    def key(self) -> bytes:
-        """The first key of the watched range."""
-        ...
+    def key(self) -> bytes: ...
 
     @property
     def range_end(self) -> bytes:
@@ -43,7 +39,6 @@ class Span(Generic[AnyWatcher]):
     watchers: dict[AnyWatcher, None] = field(default_factory=dict)
 
     def reaches(self, key: bytes) -> bool:
-        """Return whether `key` sorts before the end of the range."""
         return not self.end or key < self.end
 
 
@@ -132,7 +127,6 @@ class WatchIndex(Generic[AnyWatcher]):
             self._unused += 1
 
     def find(self, key: bytes) -> list[AnyWatcher]:
-        """Return the watchers whose key range contains `key`."""
         found = list(self._points.get(key, ()))
         if not self._spans:
             return found
