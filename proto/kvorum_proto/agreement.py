@@ -7,7 +7,6 @@ The CLI and the nodes share this module so that they use the same defaults and c
 PROTOCOLS = ("raft", "paxos")
 PROTOCOL_DEFAULT = "raft"
 FLEXIBLE_QUORUM_PROTOCOLS = frozenset({"paxos"})
-"""The protocols that support a configurable write quorum."""
 VOTERS_MAX = 7
 """The maximum number of voters per group. More slow down every write and add little safety."""
 REPLICAS_DEFAULT_HELP = f"one per node, up to {VOTERS_MAX}; up to 3 with several partitions"

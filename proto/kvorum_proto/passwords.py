@@ -18,7 +18,6 @@ PASSWORD_BYTES_MAX = 1024
 
 
 def hash_password(password: str) -> PasswordHash:
-    """Hash `password` with a new random salt."""
     made = PasswordHash(
         salt=os.urandom(SALT_BYTES), cost=COST, block_size=BLOCK_SIZE, parallelism=1
     )
@@ -27,7 +26,6 @@ def hash_password(password: str) -> PasswordHash:
 
 
 def verify_password(password: str, known: PasswordHash) -> bool:
-    """Return whether `password` matches a stored password hash."""
     return hmac.compare_digest(_derive(password, known), known.hash)
 
 

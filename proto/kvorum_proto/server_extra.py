@@ -23,7 +23,6 @@ MODULES = (
 
 
 def installation_problem() -> str | None:
-    """Return an error message if the server's dependencies are not installed, or None."""
     if all(map(importlib.util.find_spec, MODULES)):
         return None
     return "the server is not installed: pip install 'kvorum[server]'"

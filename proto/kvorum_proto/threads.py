@@ -46,7 +46,6 @@ async def in_daemon_thread(call: Callable[[], T]) -> T:
 
 
 async def getaddrinfo(host: str, port: int | None, kind: socket.SocketKind) -> Sequence[Any]:
-    """Return the result of ``socket.getaddrinfo``."""
     try:
         return await asyncio.get_running_loop().getaddrinfo(host, port, type=kind)
     except RuntimeError:  # the thread pool is shut down

@@ -11,7 +11,6 @@ NAME_BYTES_MAX = 100
 
 
 def claim_of(user: str) -> str:
-    """Encode `user` as a claim."""
     return PREFIX + user.encode()[:NAME_BYTES_MAX].hex()
 
 

@@ -9,8 +9,8 @@
 As in gRPC names, a DNS server may be given between the second and third slash:
 ``dns://10.0.0.2:53/name:port``. The default is the system's resolvers.
 
-Resolution is in ``lookup``. The client, the CLI and the nodes share this module, so they accept the
-same syntax.
+Resolution is in ``lookup.py``. The client, the CLI and the nodes share this module, so they accept
+the same syntax.
 """
 
 import re
@@ -47,7 +47,6 @@ class DnsName:
 
 
 Endpoint: TypeAlias = str | DnsName
-"""Either a node's address as a ``host:port`` string, or a `DnsName` that resolves to nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +147,6 @@ def _checked(name: str, text: str) -> str:
 
 
 def is_literal(host: str) -> bool:
-    """Return whether `host` is an IP address rather than a name."""
     try:
         ip_address(host)
     except ValueError:

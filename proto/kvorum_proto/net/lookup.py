@@ -154,7 +154,6 @@ async def _try(resolver: Resolver, name: str | Name, kind: RdataType) -> Found |
 
 
 async def _getaddrinfo(host: str) -> tuple[str, ...]:
-    """Return the IP addresses of `host` from ``getaddrinfo``. Raise OSError if the lookup fails."""
     found = await getaddrinfo(host, None, socket.SOCK_DGRAM)
     return tuple(dict.fromkeys(str(address[0]) for *_, address in found))
 

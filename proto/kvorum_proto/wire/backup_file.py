@@ -99,8 +99,6 @@ class BackupError(ValueError):
 
 
 class NotABackup(BackupError):
-    """The file is not a backup: it does not start with the magic bytes of the backup format."""
-
     def __init__(self, name: str, start: bytes) -> None:
         remedy = "check the file name"
         if not start:
@@ -111,8 +109,6 @@ class NotABackup(BackupError):
 
 
 class NewerBackup(BackupError):
-    """The file has a newer format than this release supports."""
-
     def __init__(self, name: str, found: int) -> None:
         super().__init__(
             f"{name} has backup format {found}, but this release supports formats up to {FORMAT}: "
@@ -122,8 +118,6 @@ class NewerBackup(BackupError):
 
 
 class CorruptBackup(BackupError):
-    """The file is a corrupt or truncated backup."""
-
     def __init__(self, name: str, offset: int, reason: str) -> None:
         super().__init__(
             f"{name} is corrupt at byte {offset}: {reason}; use another copy of the backup", offset
@@ -131,8 +125,6 @@ class CorruptBackup(BackupError):
 
 
 class BackupItem(NamedTuple):
-    """A key with its value and metadata."""
-
     key: bytes
     value: bytes
     create_revision: int
@@ -142,8 +134,6 @@ class BackupItem(NamedTuple):
 
 
 class BackupLease(NamedTuple):
-    """A lease in a backup."""
-
     lease: int
     ttl_ms: int
     is_ending: bool
@@ -455,7 +445,6 @@ class BackupReader(BlockReader):
 
     @property
     def counts(self) -> tuple[BackupCount, ...]:
-        """The counts of each group that has been read so far."""
         return tuple(self._counts)
 
     def blocks(self) -> Iterator[BackupGroup | LeasesBlock | ItemsBlock]:

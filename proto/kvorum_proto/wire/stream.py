@@ -127,7 +127,6 @@ class Stream(asyncio.Protocol):
         """An exception from the callback, which ``read`` raises."""
         self._writer: asyncio.Future[None] | None = None
         self.is_full = False
-        """Whether the write buffer is above its limit."""
         self._broken: tuple[str, str] | None = None
         """The reason and status of the stream's failure."""
         self._has_ended = False
@@ -150,7 +149,6 @@ class Stream(asyncio.Protocol):
         return names_in(self._transport.get_extra_info("peercert"))
 
     def round_trip_seconds(self) -> float | None:
-        """Return the kernel's round-trip estimate, or None if it is unavailable."""
         return round_trip_seconds(self._transport)
 
     # --- Reading and writing ---
@@ -245,7 +243,6 @@ class Stream(asyncio.Protocol):
     # --- asyncio.Protocol callbacks ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Configure the write buffer and TCP keepalive."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
         if hasattr(transport, "max_size"):  # only asyncio's plain TCP transport
@@ -253,7 +250,6 @@ class Stream(asyncio.Protocol):
         _keep_alive(transport.get_extra_info("socket"), self._unacknowledged_ms_max)
 
     def data_received(self, data: bytes) -> None:
-        """Split the received bytes into frames."""
         received = self._received
         received += data
         if self._preamble and not self._consume_preamble():
@@ -315,7 +311,6 @@ class Stream(asyncio.Protocol):
             self._discard_bytes = head & ~END
 
     def _hang_up(self) -> None:
-        """Close the socket and discard unparsed input."""
         self._received.clear()
         if not self._transport.is_closing():
             self._transport.close()
@@ -353,16 +348,13 @@ class Stream(asyncio.Protocol):
         self._transport.abort()
 
     def pause_writing(self) -> None:
-        """Make `write` wait, because the send buffer is full."""
         self.is_full = True
 
     def resume_writing(self) -> None:
-        """End backpressure, and wake the task that waits in `write`."""
         self.is_full = False
         _wake(self._writer)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Record why the connection closed, and wake all waiters."""
         if self._broken is None and not self._has_ended:
             if isinstance(error, ssl.SSLError):
                 reason = reason_of(error)

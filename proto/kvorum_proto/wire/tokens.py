@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from hashlib import blake2b
 
 TOKENS = 1 << 64
-"""The number of possible tokens."""
 
 
 def tag_of(key: bytes) -> bytes:
@@ -42,8 +41,6 @@ def token_of(key: bytes) -> int:
 
 @dataclass(frozen=True, slots=True)
 class TokenRange:
-    """The inclusive range of key hashes (tokens) that one partition owns."""
-
     first: int
     last: int
 

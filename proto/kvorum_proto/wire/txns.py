@@ -4,7 +4,6 @@ from kvorum_proto.command_pb2 import TransactionPart, Txn
 
 
 def is_read_only(txn: Txn) -> bool:
-    """Return whether both branches of `txn`, at any depth, contain only range reads."""
     return all(
         is_read_only(operation.txn) if operation.HasField("txn") else operation.HasField("range")
         for operation in txn.success[:] + txn.failure[:]
@@ -12,7 +11,7 @@ def is_read_only(txn: Txn) -> bool:
 
 
 def has_write_options(part: TransactionPart) -> bool:
-    """Return whether `part` needs ``WRITE_OPTIONS_LEVEL``."""
+    """Return whether `part` needs ``levels.WRITE_OPTIONS_LEVEL``."""
     for write in part.writes:
         put = write.put
         if put.ttl_ms or put.lease or put.ignore_lease or put.sequential or write.increment.ttl_ms:
@@ -21,5 +20,5 @@ def has_write_options(part: TransactionPart) -> bool:
 
 
 def has_shared_appends(part: TransactionPart) -> bool:
-    """Return whether `part` needs ``RETRYING_QUEUES_LEVEL``."""
+    """Return whether `part` needs ``levels.RETRYING_QUEUES_LEVEL``."""
     return part.shares_appends or any(write.put.shares_suffix for write in part.writes)

@@ -82,7 +82,6 @@ class AccountTable:
         )
 
     def to_backup(self) -> BackupUsers | None:
-        """Return the users, roles and revoked certificates, or None if there are none."""
         if not (self.users or self.roles or self.revoked_certificates):
             return None
         return BackupUsers(
@@ -361,7 +360,6 @@ def _merge_grants(
 
 
 def _administrators(users: Iterable[User], roles: dict[str, Role]) -> list[User]:
-    """Return the users that may manage users and roles (the ``users`` capability)."""
     admin_roles = {role.name for role in roles.values() if "users" in role.capabilities}
     return [user for user in users if admin_roles.intersection(user.roles)]
 

@@ -40,7 +40,6 @@ class Attempts:
         return max(0.0, remaining - (FAILURES_MAX - 1) * SECONDS_PER_FAILURE)
 
     def failed(self, address: str, now: float) -> None:
-        """Record a wrong password from `address`."""
         if len(self._expires_at) >= ADDRESSES_MAX:
             self._expires_at = {
                 source: expiry for source, expiry in self._expires_at.items() if expiry > now

@@ -80,7 +80,6 @@ class Auditor:
         self._recent: OrderedDict[bytes, None] = OrderedDict()
 
     def take(self) -> list[AuditRecord]:
-        """Return and clear the audit records collected since the last call."""
         records, self._records = self._records, []
         if self._denials > RECORDS_MAX:
             records.append(AuditRecord(0, 0, "more", {"acts": self._denials - RECORDS_MAX}))
@@ -94,7 +93,6 @@ class Auditor:
         request: Submission | Query | WatchCreate,
         error: Error,
     ) -> None:
-        """Record a request that was denied for lack of permission."""
         if not self.is_on:
             return
         self._denials += 1

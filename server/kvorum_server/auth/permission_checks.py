@@ -78,7 +78,6 @@ def authorize_command(
 
 
 def authorize_catalog_command(permissions: Permissions, submission: Submission) -> Error | None:
-    """Check a client's command to the catalog."""
     match submission.WhichOneof("command"):
         case (
             "add_member"
@@ -122,7 +121,6 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
 
 
 def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKeys) -> Error | None:
-    """Check a query to any group."""
     match query.WhichOneof("query"):
         case "get":
             return _read(permissions, query.get.key)
@@ -165,7 +163,6 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
 
 
 def authorize_watch(permissions: Permissions, created: WatchCreate) -> Error | None:
-    """Check a watch, which requires read permission on its range."""
     return _read(permissions, created.key, created.range_end)
 
 
@@ -264,7 +261,6 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
 
 
 def _check_part(permissions: Permissions, part: TransactionPart) -> Error | None:
-    """Check a transaction's reads and writes in one partition."""
     # `everything` blocks all writes to the partition, which only a backup may do.
     if part.everything and (denial := authorize_capability(permissions, "backup")):
         return denial

@@ -58,7 +58,6 @@ class Permissions:
         return _covers(self.writes, key, range_end)
 
     def may(self, capability: Capability) -> bool:
-        """Return whether the user has `capability`, a cluster-wide permission like ``backup``."""
         return capability in self.capabilities
 
     @property
@@ -68,7 +67,6 @@ class Permissions:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the user has no permission at all."""
         return not (self.reads or self.writes or self.capabilities)
 
     @property

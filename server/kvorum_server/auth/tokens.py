@@ -45,10 +45,7 @@ class NewerToken(InvalidToken):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """An authenticated user."""
-
     number: int
-    """The user's numeric id."""
     name: str
     password_version: int = 0
     """The version of the password used to log in, or 0 for certificate authentication."""

@@ -21,8 +21,6 @@ from kvorum_server.transport.stream_tasks import Wakeup, drive
 
 
 class ClientCalls:
-    """Serves ``KV.Session``, ``KV.Watch`` and ``KV.Execute`` on the node's event loop."""
-
     def __init__(
         self,
         sessions: RequestStreams,
@@ -36,7 +34,6 @@ class ClientCalls:
         self._fail = fail
 
     async def session(self, context: ServicerContext) -> None:
-        """Handle ``KV.Session``, a stream of requests and replies."""
         stream = self._sessions.open(context.caller)
         await self._serve(stream, context)
         if stream.is_cut_off:

@@ -105,7 +105,6 @@ class ClientStreams:
         return len(self._greeted)
 
     def open(self, caller: RemoteCaller) -> int:
-        """Register a stream of `caller`, and return its id."""
         self._last_number += 1
         self._callers[self._last_number] = caller
         return self._last_number
@@ -209,8 +208,6 @@ class ClientStreams:
 
 
 class ClientStream(QueuedStream[Item]):
-    """The server side of one stream between a client and this node."""
-
     __slots__ = (
         "_caller",
         "_is_congested",
@@ -233,7 +230,6 @@ class ClientStream(QueuedStream[Item]):
         self.auth_error: Error | None = None
         """The error with which the stream ended because its credentials became invalid."""
         self.bytes_max = streams.config.client_outbox_bytes_max
-        """The maximum size of the client's outbox."""
         self._streams = streams
         self._is_congested = False
         self._sent_version: int | None = None
@@ -241,7 +237,6 @@ class ClientStream(QueuedStream[Item]):
 
     @property
     def is_greeted(self) -> bool:
-        """Whether the client's hello has arrived."""
         return self._sent_version is not None
 
     def revalidate(self) -> None:

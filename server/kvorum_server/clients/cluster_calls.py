@@ -20,8 +20,6 @@ from kvorum_server.transport.status import Status
 
 
 class ClusterCalls:
-    """Serves the unary methods of the ``Cluster`` service on the node's event loop."""
-
     def __init__(
         self,
         *,

@@ -24,7 +24,6 @@ class HealthService:
         """Makes the node call :meth:`set_serving` now."""
 
     def set_serving(self, is_serving: bool) -> None:
-        """Set the status and notify the watches. Do nothing after :meth:`stop`."""
         if is_serving != self._is_serving and not self._is_stopping:
             self._is_serving = is_serving
             self._notify()
@@ -49,7 +48,6 @@ class HealthService:
         return bytes(HealthCheckResponse(status=status).SerializeToString())
 
     async def check(self, request: bytes, context: ServicerContext) -> bytes:
-        """Serve ``Health.Check``. An unknown service is NOT_FOUND."""
         service = await _service_in(request, context)
         if service not in self._services:
             await context.abort(

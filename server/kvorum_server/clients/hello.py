@@ -18,8 +18,6 @@ from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId
 
 
 class HelloCache:
-    """The current ``hello`` of a node."""
-
     def __init__(self, manager: ReplicaManager, name: str, request_bytes_max: int) -> None:
         self._manager = manager
         self._name = name

@@ -117,7 +117,6 @@ class FairShareLimiter:
             self._rejected.shrink(min(requests, self._rejected.requests))
 
     def forget(self, connection: Connection) -> None:
-        """Stop counting the requests of a closed `connection`."""
         usage = self._usage_by_connection.pop(connection, None)
         if usage is not None:
             self._release(usage.requests, usage.size_bytes)
@@ -144,10 +143,8 @@ class FairShareLimiter:
 
     @property
     def requests(self) -> int:
-        """The number of requests in flight on all connections."""
         return self._total.requests
 
     def held(self, connection: Connection) -> int:
-        """Return the number of requests in flight on `connection`."""
         usage = self._usage_by_connection.get(connection)
         return 0 if usage is None else usage.requests

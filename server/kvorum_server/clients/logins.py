@@ -56,8 +56,6 @@ password that the client sent).
 
 
 class LoginRejected(Exception):
-    """A login was rejected. ``status`` is the gRPC status code to return."""
-
     def __init__(self, status: Status, reason: str) -> None:
         super().__init__(reason)
         self.status = status
@@ -251,7 +249,6 @@ class Logins:
             )
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
-        """Return the identity of the user `name`, or raise LoginRejected."""
         # Limit the memory that the cache and the pending checks use. The extra character keeps a
         # string that is too long invalid.
         name = name[: NAME_BYTES_MAX + 1]

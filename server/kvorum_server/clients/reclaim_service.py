@@ -29,13 +29,11 @@ class ReclaimingNode(Protocol):
     def reclaim(
         self, revisions: dict[int, int], done: Callable[[str], None], *, rewrites: bool
     ) -> None:
-        """See ``NodeCore``."""
+        """See ``NodeCore.reclaim``."""
         ...
 
 
 class ReclaimService:
-    """Posts requests to `node` and reports their progress."""
-
     def __init__(self, node: ReclaimingNode) -> None:
         self._node = node
         self._engine = node.engine
@@ -65,7 +63,7 @@ class ReclaimService:
 
     async def reclaim(self, revisions: Mapping[int, int], *, rewrites: bool = True) -> str:
         """Wait until this node has deleted its compacted history. Return an error message, or "" on
-        success. ``ReclaimRequested`` describes the arguments.
+        success. ``events.ReclaimRequested`` describes the arguments.
         """
         result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._node.reclaim(dict(revisions), result.set_result, rewrites=rewrites)

@@ -20,14 +20,11 @@ REQUEST_BYTES_MAX = 4096
 
 
 class ReflectionService:
-    """The gRPC reflection service. It lists and describes the gRPC `services` and itself."""
-
     def __init__(self, services: Sequence[str]) -> None:
         _register_v1()
         self._servicer: Any = ReflectionServicer([*services, *SERVICES])
 
     async def serve(self, context: ServicerContext) -> None:
-        """Serve ``ServerReflectionInfo``."""
         while isinstance(message := await context.read(), bytes):
             if len(message) > REQUEST_BYTES_MAX:
                 reason = f"a reflection request has at most {REQUEST_BYTES_MAX} bytes"

@@ -128,7 +128,6 @@ class RequestStream(ClientStream[Reply]):
         return frame.SerializeToString()
 
     def end(self) -> None:
-        """Unregister this stream, and stop counting its requests as in flight."""
         self._sessions.forget(self.number)
         super().end()
 
@@ -168,13 +167,11 @@ class RequestStreams:
         return number
 
     def unsubscribe(self, number: int) -> None:
-        """Unregister a client of :meth:`subscribe`."""
         del self._subscribers[number]
         self._shares.forget(number)
         self._streams.close(number)
 
     def forget(self, number: int) -> None:
-        """Unregister the closed stream `number`, and stop counting its requests."""
         del self._open[number]
         self._shares.forget(number)
 
@@ -185,11 +182,9 @@ class RequestStreams:
 
     @property
     def in_flight(self) -> int:
-        """The number of client requests that this node has accepted but not answered yet."""
         return self._shares.requests
 
     def unanswered_count(self, number: int) -> int:
-        """Return the requests in flight on the stream `number`."""
         return self._shares.held(number)
 
     def deliver(self, reply: Reply) -> None:
@@ -213,7 +208,6 @@ class RequestStreams:
                 stream.request_write()
 
     def revalidate(self) -> None:
-        """Check the credentials of every open stream again, after user accounts have changed."""
         for stream in list(self._open.values()):
             stream.revalidate()
 

@@ -32,8 +32,6 @@ OVERHEAD_BYTES = 16
 
 
 class WatchStream(ClientStream[Watched]):
-    """One stream of ``KV.Watch``."""
-
     __slots__ = ("_all", "_newest")
 
     def __init__(
@@ -91,8 +89,6 @@ class WatchStream(ClientStream[Watched]):
 
 
 class WatchStreams:
-    """All watch streams of a node."""
-
     def __init__(self, streams: ClientStreams) -> None:
         self._streams = streams
         self._open: dict[int, WatchStream] = {}
@@ -131,7 +127,6 @@ class WatchStreams:
         self._streams.post(WatchesRequested(number, progress=(group,)))
 
     def unsubscribe(self, number: int) -> None:
-        """End the watches that :meth:`subscribe` created."""
         del self._subscribers[number]
         self._streams.close(number)
 
@@ -139,7 +134,6 @@ class WatchStreams:
         return sum(stream.waiting_bytes for stream in self._open.values())
 
     def revalidate(self) -> None:
-        """Check the credentials of every open stream again, after user accounts have changed."""
         for stream in list(self._open.values()):
             stream.revalidate()
         self.revalidate_subscribers()

@@ -280,7 +280,6 @@ class ConsensusCore:
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
     def record_log_time(self, log_time: int) -> None:
-        """Remember the leader's `log_time`, from which this replica continues if it is elected."""
         # A leader that runs kvorum 0.1 always reports 0. This replica then uses the timestamp of
         # its last log entry as the log time.
         self._leader_log_time = (self.term, log_time)
@@ -360,7 +359,6 @@ class ConsensusCore:
 
     @property
     def transferee(self) -> ReplicaId | None:
-        """The target of the leader transfer in progress, if any."""
         return self.state.transferee if isinstance(self.state, Leader) else None
 
     def step_down(self, reason: str = "stepped down") -> None:
@@ -453,7 +451,6 @@ class ConsensusCore:
         return isinstance(state, Leader) and state.withholds_from(state.followers[target])
 
     def snapshot_failed(self, target: ReplicaId) -> None:
-        """Record that a snapshot transfer to `target` failed, and probe that replica again."""
         if isinstance(self.state, Leader):
             self.state.snapshot_failed(target)
 

@@ -36,8 +36,6 @@ voter with an intact state can win first.
 
 
 class Follower:
-    """Accepts the leader's entries and heartbeats, and campaigns when they stop."""
-
     __slots__ = ("_announced", "_reached_at", "_reported", "_responded_at", "core")
 
     def __init__(self, core: "ConsensusCore") -> None:
@@ -155,7 +153,6 @@ class Follower:
             core.commit_to(index)
 
     def _matches_leader(self, index: int) -> bool:
-        """Return whether the log is known to match the leader's up to `index`."""
         # Only the leader creates entries of this term, and logs that share an entry also share all
         # earlier entries (Raft paper, section 5.3).
         return self.core.log.term_of(index) == self.core.term

@@ -44,7 +44,6 @@ class ReplicaHealth:
         )
 
     def full_replicas(self) -> frozenset[ReplicaId]:
-        """Return the ids of the replicas whose disk is full, including the leader if its own is."""
         full = {replica for replica, progress in self._followers.items() if progress.disk_full}
         return frozenset(full | {self._core.replica} if self._core.disk_full else full)
 

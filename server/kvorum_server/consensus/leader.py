@@ -51,8 +51,6 @@ many normal heartbeat intervals.
 
 
 class Leader:
-    """Replicates and commits entries and confirms reads, for one term."""
-
     def __init__(self, core: "ConsensusCore") -> None:
         self.core = core
         self.followers: dict[ReplicaId, Progress] = {}
@@ -271,9 +269,6 @@ class Leader:
             self._hand_over(self.followers[self.transferee])
 
     def snapshot_failed(self, target: ReplicaId) -> None:
-        """Handle a failed snapshot transfer to the follower `target`. Schedule an append request to
-        find out which log entries the follower has.
-        """
         progress = self.followers.get(target)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             # Assume that the follower has the whole log. If it does not, it rejects the request,

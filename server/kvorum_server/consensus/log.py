@@ -139,7 +139,6 @@ class Log:
         )
 
     def term_of(self, index: int) -> int | None:
-        """Return the term at `index`, or None outside ``start_index`` to ``last_index``."""
         if index == self.start_index:
             return self.start_term
         if self.start_index < index <= self.last_index:
@@ -153,7 +152,6 @@ class Log:
         return self._entries[first - self.start_index - 1 : last - self.start_index]
 
     def bytes_after(self, index: int) -> int:
-        """Return the total size of the entries after `index`, which must not be compacted."""
         assert index >= self.start_index, "the entries are compacted"
         return sum(map(entry_bytes, self._entries[index - self.start_index :]))
 
@@ -222,7 +220,6 @@ class Log:
             return
 
     def _truncate(self, index: int) -> None:
-        """Drop all entries after `index`."""
         assert self.start_index <= index < self.last_index, "there is nothing to truncate"
         keep = index - self.start_index
         self.bytes -= sum(map(entry_bytes, self._entries[keep:]))
@@ -319,7 +316,6 @@ class Log:
         )
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the configuration active at `index`, which must not be compacted."""
         assert index >= self.start_index, "the configuration is compacted"
         return next(known for at, known in reversed(self._configurations) if at <= index)
 

@@ -133,7 +133,6 @@ class LogRecovery(Candidate):
         return False
 
     def request_entries(self, index: int, term: int) -> None:
-        """Request the voter's entries after this replica's entry with `index` and `term`."""
         self._requested = (index, term)
         # The voter uses `index` and `term` to check that the two logs match.
         self.core.send(self._voter, LogRequest(self.core.term, index, term))

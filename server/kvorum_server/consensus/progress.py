@@ -54,14 +54,13 @@ class Progress:
     Used only while ``state`` is ``ProgressState.REPLICATE``.
     """
     sent_commit: int = 0
-    """The highest commit index sent to the follower."""
     sent_at: int = 0
     """The time at which the follower sent its latest heartbeat response (ms, follower's clock)."""
     round_started_at: int = 0
     """The value of ``sent_at`` when the latest read round started."""
     confirmed_at: int = 0
     """The follower's timestamp (ms) after which the leader has confirmed its leadership. Heartbeats
-    return it as ``echo``, so that the follower can bound its staleness.
+    return it as ``HeartbeatRequest.echo``, so that the follower can bound its staleness.
     """
     disk_full: bool = False
     watched: bool = False
@@ -135,7 +134,6 @@ class Progress:
             self.become_probe(max(self.matched, min(refused_index - 1, common_index)) + 1)
 
     def become_probe(self, next_index: int) -> None:
-        """Switch to the PROBE state. `next_index` is the first entry to try."""
         assert next_index > self.matched, "next_index must be greater than matched"
         self._become(ProgressState.PROBE)
         self.next_index = next_index

@@ -15,8 +15,6 @@ from kvorum_server.types import Configuration, ReplicaId
 
 
 class ElectionOutcome(enum.Enum):
-    """Whether a candidate has won or lost an election, or the result is still open."""
-
     OPEN = "open"
     WON = "won"
     LOST = "lost"
@@ -88,7 +86,6 @@ def can_elect(configuration: Configuration, replicas: Collection[ReplicaId]) -> 
 
 
 def can_serve(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Return whether `replicas` alone could elect a leader and commit entries."""
     return can_elect(configuration, replicas) and has_quorum(configuration, replicas)
 
 
@@ -192,7 +189,6 @@ class Tally:
         assert not self.granted & self.rejected, "a replica both granted and rejected the vote"
 
     def outcome(self, configuration: Configuration) -> ElectionOutcome:
-        """Return WON if a quorum granted, LOST if no quorum is possible any more, else OPEN."""
         if can_elect(configuration, self.granted):
             return ElectionOutcome.WON
         possible = configuration.all_voters() - self.rejected

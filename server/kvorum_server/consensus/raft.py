@@ -14,8 +14,6 @@ from kvorum_server.types import PreVoteRequest, ReplicaId, VoteRequest, VoteResp
 
 
 class Raft:
-    """Implements ``Elections`` for Raft."""
-
     __slots__ = ()
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
@@ -27,7 +25,6 @@ class Raft:
         return 0
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether the candidate's log is at least as up to date as the voter's."""
         return log.is_up_to_date(request.last_index, request.last_term)
 
     def vote(self, log: Log, term: int) -> VoteResponse:

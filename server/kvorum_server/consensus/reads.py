@@ -69,7 +69,6 @@ class ReadRounds:
 
     @property
     def has_reads(self) -> bool:
-        """Whether any reads wait for the round in flight."""
         return bool(self._in_flight or self.requests)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
@@ -90,7 +89,6 @@ class ReadRounds:
         return self.round
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
-        """Count the response of `replica` if `round` is the one in flight."""
         # Round ids are never reused: an id holds the number of times that the node has started, and
         # a counter that only increases while the process runs. A delayed response from an earlier
         # term or process therefore never matches (etcd issue 20418 and related issues).

@@ -42,8 +42,6 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class RoleChange:
-    """A change of a replica's role, for the server's log output."""
-
     role: Role
     term: int
     leader: ReplicaId | None
@@ -63,16 +61,17 @@ class Ready:
     messages: list[tuple[ReplicaId, ConsensusMessage]]
     """Messages to send immediately. A leader replicates in parallel with its own fsync."""
     messages_after_append: list[tuple[ReplicaId, ConsensusMessage]]
-    """Messages to send once this Ready's write is durable and ``appended`` has been called.
+    """Messages to send once this Ready's write is durable and ``ConsensusCore.appended`` has been
+    called.
 
     They are dropped if the term has changed by then. If this Ready has no write, they wait for the
     latest earlier write, or are sent immediately if that is already durable. A message addressed to
-    the replica itself, such as a candidate's own vote, is passed to ``step``.
+    the replica itself, such as a candidate's own vote, is passed to ``ConsensusCore.step``.
     """
     committed: list[Entry]
     """Entries that are committed *and* locally durable, in order. The caller applies them and then
-    calls ``applied(index)``. An entry is delivered again only if ``ConsensusCore.rebuild`` has
-    restored an older state.
+    calls ``ConsensusCore.applied``. An entry is delivered again only if ``ConsensusCore.rebuild``
+    has restored an older state.
     """
     reads: list[ReadReady]
     snapshot_targets: list[ReplicaId]
@@ -80,7 +79,7 @@ class Ready:
     a snapshot.
 
     A transfer is complete when the replica's ``matched`` reaches the snapshot's index. The caller
-    reports a transfer that times out with ``snapshot_failed``.
+    reports a transfer that times out with ``ConsensusCore.snapshot_failed``.
     """
     transitions: list[RoleChange]
 

@@ -120,8 +120,6 @@ class NameServer:
 
 
 class Datagrams(asyncio.DatagramProtocol):
-    """Serves DNS queries over UDP."""
-
     def __init__(self, server: NameServer) -> None:
         self._server = server
         self._transport: asyncio.DatagramTransport
@@ -130,7 +128,6 @@ class Datagrams(asyncio.DatagramProtocol):
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
-        """Answer a datagram if it is a valid query."""
         answer = self._server.answer_datagram(data, address[0])
         if answer is not None:
             with contextlib.suppress(OSError):  # the sender's address may be invalid
@@ -138,8 +135,6 @@ class Datagrams(asyncio.DatagramProtocol):
 
 
 class TcpConnection(asyncio.Protocol):
-    """Serves DNS queries over one TCP connection."""
-
     def __init__(self, server: NameServer) -> None:
         self._server = server
         self._loop = asyncio.get_running_loop()

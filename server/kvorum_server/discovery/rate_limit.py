@@ -24,8 +24,6 @@ class Counts:
 
 
 class RateDecision(enum.Enum):
-    """How to handle a query."""
-
     ANSWER = enum.auto()
     POINT_TO_TCP = enum.auto()
     """Send an empty, truncated response, which makes the client retry over TCP."""

@@ -61,13 +61,10 @@ class ZoneView:
 
     @property
     def knows_leader(self) -> bool:
-        """Whether the leader is known, and is one of the members that are marked as healthy."""
         return any(node.name == self.leader and node.is_healthy for node in self.nodes)
 
 
 class Records:
-    """The records of `zone` for one `view`."""
-
     def __init__(self, zone: Name, view: ZoneView) -> None:
         self._zone = zone
         # Records are sent often, so they are stored in DNS wire format, without the name field.
@@ -130,7 +127,6 @@ class Records:
                 self._server = target
 
     def _name_of(self, node: KnownNode) -> Name | None:
-        """Return the DNS name of `node`, or None if its name is not valid in DNS."""
         try:
             return self.name(f"{node.name}.node")
         except dns.exception.DNSException:
@@ -145,14 +141,12 @@ class Records:
         return record
 
     def _add_name(self, name: Name) -> None:
-        """Register `name` and its parents as existing."""
         while name not in self._by_name:
             self._by_name[name] = {}
             name = name.parent()
 
 
 def _host_name(text: str) -> Name | None:
-    """Return `text` as a DNS name, or None if it is invalid, for example with an empty label."""
     try:
         return dns.name.from_text(text)
     except dns.exception.DNSException:

@@ -39,7 +39,6 @@ class Found:
     members: tuple[str, ...] = ()
 
     def describe(self) -> str:
-        """Return the nodes, for a log message."""
         if self.initial_cluster is not None:
             return self.initial_cluster.text
         return ",".join(self.members)
@@ -160,7 +159,6 @@ async def find_nodes(text: str) -> dict[str, str]:
 
 
 async def belongs_to_cluster(address: str, dialler: NodeDialler) -> bool:
-    """Return whether a node is running at `address` and belongs to a cluster."""
     try:
         async with asyncio.timeout(ANSWER_SECONDS_MAX):
             stream = await dialler.open(address, "Cluster/Status")

@@ -65,8 +65,6 @@ HASHED_PASSWORD = kvorum_failure(
 
 
 class AuthService:
-    """Logs users in, and manages users and roles."""
-
     def __init__(self, manager: ReplicaManager, logins: Logins, guard: CallGuard) -> None:
         self._guard = guard
         self._manager = manager
@@ -384,7 +382,6 @@ async def _read_accounts(context: Context) -> wire.UsersResult:
 
 
 def _find(candidates: Iterable[Named], name: str, not_found: Failure) -> Named:
-    """Return the user or role called `name`, or raise ``EtcdError(not_found)``."""
     for candidate in candidates:
         if candidate.name == name:
             return candidate
@@ -410,7 +407,6 @@ def _login_errors(failure: Failure | None = None) -> Iterator[None]:
 
 
 async def _wait_briefly(condition: Callable[[], bool]) -> None:
-    """Poll `condition` until it is true, or give up silently after APPLY_SECONDS_MAX."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(APPLY_SECONDS_MAX):
             while not condition():

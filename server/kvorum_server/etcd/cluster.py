@@ -23,8 +23,6 @@ SEVERAL_URLS = kvorum_failure(
 
 
 class ClusterService:
-    """Lists, removes, promotes and updates members."""
-
     def __init__(self, node: NodeParts, guard: CallGuard) -> None:
         self._node = node
         self._guard = guard
@@ -95,7 +93,6 @@ class ClusterService:
         )
 
     def _convert(self, context: Context, members: Iterable[wire.MemberInfo]) -> list[etcd.Member]:
-        """Return `members` in etcd's form, ordered by id."""
         # During a migration to TLS both schemes work, and a client keeps the one that it uses.
         is_tls = context.exchange.caller.is_encrypted or not self._node.config.accepts_plaintext
         scheme = "https" if is_tls else "http"

@@ -155,12 +155,10 @@ class Context:
         return backend.limits.start_call(backend.connection, size_bytes, self.timeout(), urgent)
 
     def end_call(self) -> None:
-        """Undo :meth:`start_call`."""
         self.backend.limits.end_call(self.backend.connection)
 
 
 def batch_of(**command: Any) -> wire.CommandBatch:
-    """Return a batch with one command, given as a field of ``Submission``."""
     batch = wire.CommandBatch()
     batch.submissions.add(**command)
     return batch
@@ -190,7 +188,6 @@ def parse(kind: type[M], message: bytes) -> M:
 
 
 def check_size(message: bytes, backend: Backend) -> None:
-    """Raise EtcdError if the request `message` exceeds ``value_bytes_max``."""
     # The limit applies to the whole request, not to each value, because etcd does the same. Both
     # etcd's limit and `value_bytes_max` are 1.5 MiB by default.
     if len(message) > backend.config.value_bytes_max:
@@ -218,7 +215,6 @@ def unary(
 
 
 def unimplemented(reason: str) -> EtcdMethod:
-    """Return a method that always fails with UNIMPLEMENTED and `reason`."""
 
     async def serve(context: Context) -> None:
         await context.exchange.read()

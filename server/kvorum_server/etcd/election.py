@@ -20,8 +20,6 @@ MISSING_LEADER_KEY: Final = Failure(Status.UNKNOWN, '"leader" field must be prov
 
 
 class ElectionService:
-    """Elects one leader for each name, and publishes the leader's value."""
-
     def __init__(self, kv: KvService, queues: WaitQueues) -> None:
         self._kv = kv
         self._queues = queues

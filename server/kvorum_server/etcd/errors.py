@@ -17,8 +17,6 @@ from kvorum_server.transport.status import Status
 
 
 class EtcdError(KvorumError):
-    """Fails a call of etcd's API with ``failure``."""
-
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)
         self.failure = failure

@@ -79,11 +79,9 @@ class Keyspace:
         return stored.startswith(self.prefix) and stored >= self.prefix + FIRST_KEY
 
     def visible_key(self, stored: bytes) -> bytes:
-        """Return the key that etcd's clients see for `stored`."""
         return stored.removeprefix(self.prefix)
 
     def fill_key_value(self, target: etcd.KeyValue, item: wire.Item) -> None:
-        """Copy the stored `item` into `target`, its etcd equivalent."""
         target.key = self.visible_key(item.key)
         target.create_revision = item.create_revision
         target.mod_revision = item.mod_revision
@@ -104,7 +102,7 @@ class Keyspace:
 
     def hold_history(self) -> Hold:
         """Keep this node's replica from deleting the revisions that are compacted during a ``with``
-        block. Queries with ``includes_compacted`` can still read them.
+        block. Queries with ``Range.includes_compacted`` can still read them.
         """
         replica = self._manager.replicas.get(self.group)
         machine = None if replica is None else replica.machine
@@ -147,7 +145,6 @@ class Keyspace:
 
     @property
     def has_leader(self) -> bool:
-        """Whether this node's replica is in contact with its leader."""
         return has_leader_contact(self._manager, self.group)
 
     @property

@@ -12,8 +12,6 @@ FAILOVERS: Final = 2
 
 
 class LeaderMonitor:
-    """Watches the replica of `group`, or the catalog's if this node has none."""
-
     def __init__(self, manager: ReplicaManager, group: int) -> None:
         config = manager.config
         self._replicas = manager.replicas
@@ -24,7 +22,6 @@ class LeaderMonitor:
 
     @property
     def has_leader(self) -> bool:
-        """Whether the replica leads or is in contact with its leader."""
         replica = self._replicas.get(self._group) or self._replicas.get(CATALOG_GROUP)
         return replica is not None and replica.consensus.has_leader_contact
 

@@ -26,8 +26,6 @@ POLL_SECONDS = 0.02
 
 
 class LeaseService:
-    """Grants, renews, revokes and describes leases."""
-
     def __init__(self, config: Config) -> None:
         self._config = config
         self._renewals = Renewals(config.lease_keep_alives_max)
@@ -42,7 +40,6 @@ class LeaseService:
     async def grant(
         self, context: Context, request: etcd.LeaseGrantRequest
     ) -> etcd.LeaseGrantResponse:
-        """Create a lease. If the requested TTL is below the minimum TTL, use the minimum."""
         ttl = max(request.TTL, TTL_SECONDS_MIN, math.ceil(self._config.lease_ttl_ms_min / 1000))
         if ttl * 1000 > self._config.lease_ttl_ms_max:
             raise EtcdError(LEASE_TTL_TOO_LARGE)

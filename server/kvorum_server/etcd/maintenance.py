@@ -46,8 +46,6 @@ STATUS_SECONDS = 1.0
 
 
 class MaintenanceService:
-    """Reports the node's status and alarms, frees disk space, saves backups, moves leadership."""
-
     def __init__(
         self,
         node: NodeParts,

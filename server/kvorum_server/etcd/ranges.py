@@ -50,11 +50,9 @@ class MemoryReservation:
 
     @property
     def must_wait(self) -> bool:
-        """Whether :meth:`acquire` would block."""
         return not self._has_slot and self._reader.medium_reads.locked()
 
     async def acquire(self) -> None:
-        """Acquire a slot, unless this reservation has one."""
         if not self._has_slot:
             await self._reader.medium_reads.acquire()
             self._has_slot = True
@@ -145,7 +143,6 @@ class RangeReader:
         self.large_read = asyncio.Lock()
 
     async def range(self, context: Context, request: etcd.RangeRequest) -> etcd.RangeResponse:
-        """Return the response to a ``Range`` call."""
         start, end = context.keyspace.stored_range(request.key, request.range_end)
         # A plain read of one key needs no pages and no reservation.
         if not (

@@ -25,7 +25,6 @@ ITEM_OVERHEAD_BYTES: Final = 64
 
 
 def has_filters(request: etcd.RangeRequest) -> bool:
-    """Return whether `request` selects keys by their create or mod revision."""
     return bool(
         request.min_mod_revision
         or request.max_mod_revision

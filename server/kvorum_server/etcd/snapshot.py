@@ -16,7 +16,6 @@ BLOB_BYTES: Final = 32 << 10
 
 
 async def serve_snapshot(context: Context) -> None:
-    """Send a backup of the whole cluster."""
     await context.exchange.read()
     stream = SnapshotStream(context)
     await stream_backup(context.client.caller, stream, stream.drain)
@@ -33,7 +32,6 @@ class SnapshotStream:
         self._size_bytes = 0
 
     def write(self, data: bytes, /) -> None:
-        """Buffer `data` until :meth:`drain`."""
         self._unsent += data
         self._hash.update(data)
         self._size_bytes += len(data)
@@ -48,7 +46,6 @@ class SnapshotStream:
             del self._unsent[:BLOB_BYTES]
 
     async def finish(self) -> None:
-        """Send the padding and the hash."""
         self.write(etcd_padding(self._size_bytes))
         await self.drain()
         await self._send(self._hash.digest(), 0)

@@ -101,8 +101,6 @@ class _NextEvents:
 
 
 class WaitQueues:
-    """Joins and leaves the queues of locks and elections."""
-
     def __init__(self, node: NodeParts, kv: KvService, lease: LeaseService) -> None:
         self._node = node
         self._kv = kv

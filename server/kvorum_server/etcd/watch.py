@@ -44,8 +44,6 @@ Request: TypeAlias = etcd.WatchRequest | KvorumError
 
 
 class WatchService:
-    """Serves the watch streams of one node."""
-
     def __init__(self, node: NodeParts) -> None:
         self.node = node
         self.buffers = Buffers(node.config)

@@ -59,7 +59,6 @@ class ProgressRequests:
                 self._respond()
 
     def close(self) -> None:
-        """Drop the pending requests."""
         self._awaited.clear()
         if self._retry is not None:
             self._retry.cancel()

@@ -134,7 +134,6 @@ class Watcher:
         """The revision in the header of the last response with events or progress."""
 
     def resume(self) -> None:
-        """Start or resume sending events."""
         self._is_attached = True
         self._resumed_revision = self._keyspace.revision
         self.subscription.attach()

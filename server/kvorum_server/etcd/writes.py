@@ -174,7 +174,6 @@ def fill_put_response(
 def add_deleted(
     response: etcd.DeleteRangeResponse, result: wire.DeleteRangeResult, keyspace: Keyspace
 ) -> None:
-    """Add the count and the previous values in `result` to `response`."""
     response.deleted += result.deleted
     for item in result.previous[:]:
         keyspace.fill_key_value(response.prev_kvs.add(), item)

@@ -146,8 +146,6 @@ class ClusterRequest(Pending):
 
 
 class Shared:
-    """The objects that all backends of a node share."""
-
     def __init__(self, node: NodeParts, guard: CallGuard, clients: UserClients) -> None:
         self.node = node
         self.guard = guard
@@ -195,7 +193,6 @@ class Backend:
         self.config = shared.node.config
 
     def as_user(self, identity: Identity) -> "Backend":
-        """Return a backend for the same connection with the permissions of `identity`."""
         return Backend(self._shared, self.remote, identity, self.origin)
 
     @property
@@ -342,7 +339,6 @@ class Backend:
         return identity
 
     def has_current_replica(self, group: int) -> bool:
-        """Return whether this node has a replica of `group` that keeps up with its leader."""
         return has_current_replica(self._manager, group)
 
     def subscribe(
@@ -371,8 +367,6 @@ class Backend:
 
 
 class AdmittedCall:
-    """The context manager of :meth:`Backend.admitted`."""
-
     def __init__(self, backend: Backend, size_bytes: int) -> None:
         self._backend = backend
         self._size_bytes = size_bytes

@@ -128,7 +128,6 @@ class Gateway:
         self.streams.begin_shutdown()
 
     async def close(self) -> None:
-        """End all calls, and close the users' clients."""
         self.streams.close()
         await self._clients.close()
 

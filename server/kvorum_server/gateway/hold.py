@@ -4,8 +4,6 @@ from collections.abc import Callable
 
 
 class Hold:
-    """An acquired resource. `release` is called at the end of the ``with`` block."""
-
     def __init__(self, release: Callable[[], None]) -> None:
         self._release = release
 

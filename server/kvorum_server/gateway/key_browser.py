@@ -38,7 +38,6 @@ def encode(data: bytes) -> str:
 
 
 def preview(value: bytes) -> Json:
-    """Return the JSON fields with the first bytes of `value` and its total size."""
     return {"preview_base64": encode(value[:PREVIEW_BYTES]), "bytes": len(value)}
 
 
@@ -188,7 +187,6 @@ async def list_leases(client: AsyncClient, after: int | None) -> Json:
 
 
 async def read_lease(client: AsyncClient, lease: int) -> Json:
-    """Return the TTL of `lease` and up to ROWS_MAX of its keys."""
     info = await client.lease_info(lease, timeout=READ_SECONDS)
     if info is None:
         return {"lease": None}

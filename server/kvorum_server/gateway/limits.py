@@ -171,7 +171,6 @@ class Limits:
             admitted.set_result(is_admitted)
 
     def end_call(self, connection: str) -> None:
-        """Stop counting one call of `connection`, and admit waiting calls."""
         self._calls.release(connection, 1)
         while self._waiting:
             waiter, queue = next(iter(self._waiting.items()))

@@ -15,7 +15,7 @@ from kvorum_server.transport.status import Status
 class LocalStream:
     """An in-process ``KV/Session`` or ``KV/Watch`` stream from the gateway to its own node.
 
-    It implements the client library's ``Stream`` interface.
+    It implements the client library's ``Dialled`` and ``DirectStream`` (``_io/channel.py``).
     """
 
     is_full = False
@@ -31,7 +31,6 @@ class LocalStream:
         stream.wake = self._deliver_soon
 
     def post(self, frame: bytes) -> None:
-        """Pass `frame` to the node. If the node rejects it, the stream fails."""
         if self._failure is None:
             try:
                 self._stream.receive(frame)

@@ -115,14 +115,12 @@ class OpenStreams:
             self._timer.cancel()
 
     def end_requiring_leader(self, methods: Container[str]) -> None:
-        """End the calls of `methods` that require a leader, with the code NOT_LEADER."""
         for (method, caller, _), calls in list(self._calls.items()):
             if caller.requires_leader and method in methods:
                 for interrupt in list(calls):
                     interrupt(Error(code=NOT_LEADER))
 
     def check_credentials(self) -> None:
-        """End the calls whose credentials are no longer valid."""
         for (method, caller, is_anonymous), calls in list(self._calls.items()):
             error = self._guard.authorize(method, caller, is_recheck=True)
             if error is None and is_anonymous and self._guard.identity(caller) is not None:

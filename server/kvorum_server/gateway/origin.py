@@ -15,7 +15,6 @@ ORIGIN: ContextVar[str] = ContextVar("origin", default="")
 
 
 def format_origin(caller: RemoteCaller) -> str:
-    """Return ``host:port``, preceded by ``user@`` if the caller's certificate names a user."""
     return f"{caller.names.user}@{caller.address}" if caller.names.user else caller.address
 
 

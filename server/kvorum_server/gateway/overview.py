@@ -26,7 +26,6 @@ from kvorum_server.types import CATALOG_GROUP
 STATUS_SECONDS = 1.0
 """The timeout for each node's status, and for the list of transactions."""
 TOKENS = 1 << 64
-"""The number of possible key hashes."""
 
 Json = dict[str, Any]
 

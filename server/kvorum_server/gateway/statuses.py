@@ -162,7 +162,6 @@ ETCD_BY_RULE = {
 
 
 def error_status(error: KvorumError) -> ErrorStatus:
-    """Return how the APIs report `error`."""
     if error._code in STATUS_BY_CODE:
         return STATUS_BY_CODE[error._code]
     found = next(STATUS_BY_ERROR[kind] for kind in type(error).__mro__ if kind in STATUS_BY_ERROR)

@@ -28,7 +28,6 @@ PROGRESS_RETRY_SECONDS: Final = 0.01
 
 
 def has_current_replica(manager: ReplicaManager, group: int) -> bool:
-    """Return whether this node has a replica of `group` that keeps up with its leader."""
     replica = manager.replicas.get(group)
     if replica is None or replica.is_slow_follower:
         return False
@@ -81,7 +80,6 @@ class EventEncoder:
         return parts
 
     def by_revision(self, batch: EventBatch) -> list[EventBatch]:
-        """Split `batch` into one batch per revision."""
         events = batch.events
         if batch.last_count == len(events):
             return [batch]
@@ -106,8 +104,6 @@ class EventEncoder:
 
 
 class Subscriber(Protocol):
-    """Receives the events of a subscription."""
-
     def can_accept(self, size: int) -> bool:
         """Return whether `size` bytes can be delivered now. False pauses delivery until
         ``Subscription.attach`` is called.

@@ -34,7 +34,6 @@ def encode_changes(events: list[WatchEvent]) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _encode_resume(group: int, revision: int) -> bytes:
-    """Encode a ``Changes`` message that has only the resume revision of `group`."""
     return api.Changes(resume={group: revision}).SerializeToString()
 
 
@@ -57,8 +56,6 @@ class WatchOutput(Protocol):
 
 
 class GrpcOutput:
-    """Sends the events of a watch as the ``Changes`` messages of a gRPC call."""
-
     def __init__(self, context: TaskCall) -> None:
         self._context = context
         self._call = context.call

@@ -26,7 +26,6 @@ class ActivityLog:
         self._syncs = list(instruments.syncs.counts)
 
     def update(self, now: float) -> None:
-        """Store the current interval and start a new one, if INTERVAL_SECONDS have passed."""
         seconds = now - self._started_at
         if seconds < INTERVAL_SECONDS:
             return

@@ -14,7 +14,6 @@ SECURITY_HEADERS = {
 
 
 def raise_http_error(status: int, reason: str) -> NoReturn:
-    """Raise an HTTP error whose JSON body contains `reason`."""
     kinds = {
         400: web.HTTPBadRequest,
         401: web.HTTPUnauthorized,

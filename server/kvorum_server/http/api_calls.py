@@ -94,7 +94,6 @@ class ApiCalls:
         self.running = 0
         """The number of calls in progress, which the HTTP server's connection limit excludes."""
         self.is_stopping = False
-        """Whether new calls must be rejected because the node is shutting down."""
 
     @property
     def usage(self) -> tuple[int, int]:
@@ -170,7 +169,6 @@ class HttpExchange:
             self._add_unsent(len(message))
 
     async def _write_message(self, message: bytes) -> None:
-        """Write a queued message, and stop counting it as buffered."""
         await self._write(message)
         self._add_unsent(-len(message))
 
@@ -218,7 +216,6 @@ class HttpExchange:
         self._account()
 
     def _set_received(self, size: int) -> None:
-        """Record that `size` bytes of the request body are in memory."""
         self._received_bytes = size
         self._account()
 

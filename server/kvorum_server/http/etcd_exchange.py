@@ -55,7 +55,6 @@ def error_response(failure: Failure, request: web.Request, *, is_stream: bool) -
 
 
 def _stream_error(failure: Failure) -> bytes:
-    """Encode `failure` as the final JSON line of a streaming response."""
     status = _http_status(failure)
     error = {
         "grpc_code": failure.status.value,
@@ -86,8 +85,8 @@ class Signature:
 
 
 class JsonExchange(HttpExchange):
-    """The ``Exchange`` of a call whose requests and responses are JSON. `recheck` returns an error
-    if the caller is no longer authorized.
+    """The ``etcd.context.Exchange`` of a call whose requests and responses are JSON. `recheck`
+    returns an error if the caller is no longer authorized.
     """
 
     has_message = False

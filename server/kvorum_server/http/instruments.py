@@ -38,7 +38,6 @@ class Histogram:
         self.total_seconds = 0.0
 
     def observe(self, seconds: float, count: int = 1) -> None:
-        """Record `count` observations of `seconds` each."""
         self.counts[bisect_left(BOUNDS, seconds)] += count
         self.total_seconds += seconds * count
 

@@ -46,7 +46,6 @@ def origin_to_check(headers: Mapping[str, str]) -> str:
 
 
 def _name_in(host: str) -> str:
-    """Return the host name in a Host header, without the port."""
     try:
         return (urlsplit(f"//{host}").hostname or "").rstrip(".")
     except ValueError:  # unbalanced brackets

@@ -169,7 +169,6 @@ class HttpServer:
 
     @property
     def is_drained(self) -> bool:
-        """Whether all API calls have ended."""
         return self._calls is None or not self._calls.running
 
     async def close(self) -> None:

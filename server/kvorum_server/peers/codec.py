@@ -89,7 +89,6 @@ def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
 
 
 def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
-    """Parse a PeerFrame without converting its messages. Raises MalformedFrame."""
     try:
         return peer_pb2.PeerFrame.FromString(data)
     except DecodeError as error:

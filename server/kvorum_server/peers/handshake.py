@@ -53,7 +53,6 @@ class LocalNode:
     boot: int
     """The number of times that a node has started on this data directory."""
     supported_level: int
-    """The highest feature level that this node supports."""
     initial_cluster_hash: bytes
     bootstrap: Bootstrap | None
     """The cluster's bootstrap record, or None on a fresh node."""
@@ -88,10 +87,8 @@ class LocalNode:
     initial_level: int = 0
     """The highest feature level at which a new cluster may start; 0 = no limit."""
     accepts_plaintext: bool = False
-    """Whether this node accepts connections without TLS."""
 
     def hello(self) -> PeerHello:
-        """Return the first message of a peer stream."""
         return PeerHello(
             wire_version_min=WIRE_VERSION_MIN,
             wire_version_max=WIRE_VERSION_MAX,
@@ -116,7 +113,6 @@ class LocalNode:
 
 
 def position(message: LogPosition) -> tuple[int, int]:
-    """Return `message` as a comparable (segment, offset)."""
     return message.segment, message.offset
 
 
@@ -284,7 +280,6 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
 
 
 def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
-    """Return the first option of ``choices`` on which the two nodes disagree, or None."""
     for option, value in sorted(other.choices.items()):
         if own.choices.get(option, value) != value:
             return option
@@ -326,7 +321,6 @@ def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHell
 
 
 def is_member(own: LocalNode, identity: int, name: str = "") -> bool:
-    """Return whether `own` knows a member with this `identity` and, if given, this `name`."""
     if own.bootstrap is None:
         return False
     return any(

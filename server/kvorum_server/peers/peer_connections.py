@@ -29,8 +29,6 @@ EXPECTED = (StreamBroken, MalformedFrame, RejectedByPeer)
 
 
 class PeerConnections:
-    """Owns the asyncio tasks that open, accept and serve the streams to other nodes."""
-
     def __init__(
         self,
         fail: Callable[[BaseException], None],
@@ -100,7 +98,6 @@ class PeerConnections:
     # --- Dialling ---
 
     def dial(self, address: str) -> None:
-        """Start a task that keeps a stream to `address` open."""
         self._spawn(self._keep_connected(Dialling(self.streams, address, random.random)))
 
     async def _keep_connected(self, dialling: Dialling) -> None:
@@ -209,7 +206,6 @@ class PeerConnections:
 
 
 async def _read_hello(stream: AnyStream) -> bytes | None:
-    """Return the peer's first frame. Raise StreamBroken on timeout."""
     try:
         async with stepped_timeout(HELLO_SECONDS_MAX):
             return await stream.read()

@@ -139,7 +139,6 @@ class PeerStream(QueuedStream[Packet]):
         self._receive(self.peer.identity, data)
 
     def receive_end(self) -> None:
-        """Close the stream, because the peer has ended it."""
         self.has_ended = True
         self.close()
 
@@ -304,7 +303,6 @@ class PeerStreams:
         return contact.identity in self._streams
 
     def without_stream(self, members: Sequence[Contact]) -> list[str]:
-        """Return the names of the `members`, other than this node, that are not connected."""
         connected = {self._member.introduction().identity, *self._streams}
         return [member.name for member in members if member.identity not in connected]
 
@@ -544,7 +542,6 @@ class PeerStreams:
         )
 
     def _record_move(self, address: str, hello: PeerHello) -> None:
-        """Record that the sender of `hello` has moved to `address`, and dial it there."""
         self._moved = {
             identity: contact
             for identity, contact in self._moved.items()

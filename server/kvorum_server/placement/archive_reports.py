@@ -22,8 +22,6 @@ UNNAMED = ""
 
 
 class ArchiveReports:
-    """Holds the reports `by_location`, and keeps their rows up to date."""
-
     def __init__(self, space: int, overlay: Overlay) -> None:
         self._overlay = overlay
         self._prefix = table_prefix(space, Table.ARCHIVE)

@@ -177,7 +177,6 @@ def bootstrap_error(bootstrap: Bootstrap, protocols: Collection[str]) -> str | N
 
 
 def choices_of(bootstrap: Bootstrap) -> dict[str, str]:
-    """Return the cluster's ``consensus`` and ``write_quorum``, as strings by option name."""
     return {"consensus": bootstrap.protocol, "write_quorum": str(bootstrap.write_quorum)}
 
 

@@ -633,7 +633,6 @@ class CatalogMachine:
         return False
 
     def status(self) -> MachineStatus:
-        """Return the status, which has no revisions, sessions or leases."""
         return MachineStatus(
             applied_index=self._meta.index,
             applied_term=self._meta.term,
@@ -665,7 +664,6 @@ class CatalogMachine:
         return table_prefix(self._space, table) + suffix
 
     def _rows(self, roster: Roster) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the (key, value) pairs that store `roster`."""
 
         def row(table: Table, suffix: bytes, message: Message) -> tuple[bytes, bytes]:
             return self._key(table, suffix), message.SerializeToString(deterministic=True)
@@ -682,7 +680,6 @@ class CatalogMachine:
             yield row(Table.REPORT, _GROUP.pack(group), report)
 
     def _write(self, before: dict[bytes, bytes], after: dict[bytes, bytes]) -> None:
-        """Replace the rows `before` with `after`, writing only the differences."""
         for key in before.keys() - after.keys():
             self._overlay.delete(key)
         for key, row in after.items():

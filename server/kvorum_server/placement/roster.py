@@ -81,7 +81,6 @@ class Roster:
 
     @property
     def partitions(self) -> list[Placement]:
-        """The placements of all groups except the catalog, ordered by group id."""
         return [
             placement
             for group, placement in sorted(self.placements.items())
@@ -120,7 +119,6 @@ class Roster:
         return member
 
     def _free_number(self) -> int:
-        """Return the lowest ``ring_number`` that no member has."""
         taken = {member.ring_number for member in self.members.values()}
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 

@@ -103,7 +103,7 @@ ETCD_HEALTH_METHODS = ("etcdserverpb.Maintenance/Status", "etcdserverpb.Maintena
 
 
 class AuditWriter(Protocol):
-    """Writes one audit log record. ``AuditLog`` defines the fields."""
+    """Writes one audit log record. ``node.audit_log.AuditLog`` defines the fields."""
 
     def __call__(
         self,
@@ -133,7 +133,6 @@ class Authorize(Protocol):
 
 
 def status_of(error: Error) -> Status:
-    """Return the gRPC status for a failed authentication or authorization."""
     known = {
         PERMISSION_DENIED: Status.PERMISSION_DENIED,
         UNAUTHENTICATED: Status.UNAUTHENTICATED,
@@ -168,7 +167,6 @@ class CallGuard:
         return access.version, access.log_time // 1000
 
     def identity(self, caller: RemoteCaller) -> Identity | None:
-        """Return the authenticated user, or None if there is none."""
         identity = self._access.identify(caller.names.user, caller.token)
         return None if isinstance(identity, Error) else identity
 

@@ -63,7 +63,6 @@ class Connection:
         _drop(unauthenticated.enter(self._entry))
 
     def start_tls(self) -> None:
-        """Record that the TLS handshake starts, and restart the timeout."""
         self.allow(HANDSHAKE_SECONDS)
         _drop(self._unauthenticated.start_tls(self._entry))
 
@@ -80,11 +79,9 @@ class Connection:
         self._entry.drop = transport.abort
 
     def drop(self) -> None:
-        """Close this incoming connection immediately, which ends all calls on it."""
         self._entry.drop()
 
     def close_if_revoked(self) -> None:
-        """Abort the connection and all its calls if the client's TLS certificate is revoked."""
         if self._tls_policy.is_revoked(self.caller.names.serial):
             self.drop()
 
@@ -111,7 +108,6 @@ class Connection:
             self._timeout = loop.call_later(seconds, self.drop)
 
     def cancel_timeout(self) -> None:
-        """Cancel the timer that closes the connection if no request arrives."""
         if self._timeout is not None:
             self._timeout.cancel()
 

@@ -36,7 +36,6 @@ class QueuedStream(ABC, Generic[Item]):
     # --- Outgoing queue ---
 
     def put(self, item: Item, size: int) -> None:
-        """Queue `item`, which has about `size` bytes. Discard it if the stream is closed."""
         if not self.is_closed:
             self._items.append(item)
             self.waiting_bytes += size
@@ -63,7 +62,6 @@ class QueuedStream(ABC, Generic[Item]):
         return bool(self._items) or self._is_write_requested
 
     def take(self) -> list[Item]:
-        """Empty the queue, and return its items."""
         items, self._items = self._items, []
         self.waiting_bytes = 0
         self._is_write_requested = False

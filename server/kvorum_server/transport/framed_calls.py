@@ -70,7 +70,6 @@ class FramedCall:
         await self._stream.write(frame)
 
     def post(self, frame: bytes, /) -> None:
-        """Send `frame` to the caller without waiting for space in the write buffer."""
         self._report_accepted()
         self._stream.post(frame)
 
@@ -82,11 +81,9 @@ class FramedCall:
 
     @property
     def is_full(self) -> bool:
-        """Whether the write buffer is full, so that the handler should stop sending."""
         return self._stream.is_full
 
     async def abort(self, code: Status, details: str, /) -> NoReturn:
-        """End the stream with a status and a one-line message, and raise Aborted."""
         self._stream.end(code.name, details)
         raise Aborted(details)
 
@@ -131,7 +128,8 @@ class FrameServer:
         received the end of the response.
         """
         caller = connection.calls(opening.token)
-        recheck = partial(self._authorize, opening.method, caller, True)  # True is `is_recheck`
+        # True is `is_recheck` of `CallGuard.authorize`.
+        recheck = partial(self._authorize, opening.method, caller, True)
         call = FramedCall(stream, caller, partial(connection.served, opening.method), recheck)
         try:
             with contextlib.suppress(Aborted, StreamBroken):

@@ -20,8 +20,6 @@ Waiting: TypeAlias = dict[str, dict[socket.socket, None]]
 
 
 class HandshakeQueue:
-    """The accepted sockets that wait for the start of their TLS handshake."""
-
     def __init__(self) -> None:
         self._nodes: Waiting = {}
         self._clients: Waiting = {}

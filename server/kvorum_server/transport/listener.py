@@ -124,7 +124,6 @@ class Listener:
         self._sockets.clear()
 
     async def close(self) -> None:
-        """Stop accepting connections and close the established ones."""
         self.stop_accepting()
         for connection in list(self._connections):
             connection.drop()
@@ -142,7 +141,6 @@ class Listener:
             await asyncio.sleep(0)  # let the callbacks remove the closed connections
 
     def close_revoked(self) -> None:
-        """Abort the connections whose certificates are revoked."""
         for connection in list(self._connections):
             connection.close_if_revoked()
 

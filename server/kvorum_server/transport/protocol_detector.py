@@ -32,7 +32,6 @@ class Opening:
 
     method: str
     token: str = ""
-    """The client's login token, or empty."""
 
     @classmethod
     def parse(cls, line: bytes) -> "Opening":
@@ -92,7 +91,6 @@ class ProtocolDetector(asyncio.Protocol):
         """Completes when the connection closes, or when the server of its protocol takes over."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Record the TLS status and certificate names of the new connection."""
         self._transport = cast(asyncio.Transport, transport)
         self._connection.reached(self._transport)
 
@@ -161,11 +159,9 @@ class ProtocolDetector(asyncio.Protocol):
             self.lost.set_result(None)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Stop tracking the connection, because it closed before a server took over."""
         self._connection.ended()
         self._detach()
 
     async def close(self) -> None:
-        """Abort the connection, and wait until it is closed."""
         self._transport.abort()
         await asyncio.shield(self.lost)

@@ -21,8 +21,6 @@ class Limit(enum.Enum):
 
 
 class Rejections:
-    """The number of incoming connections that a node has rejected or closed at each limit."""
-
     def __init__(self) -> None:
         self.counts: Counter[Limit] = Counter()
         self._logged: Counter[Limit] = Counter()

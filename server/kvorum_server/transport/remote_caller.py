@@ -11,8 +11,6 @@ NO_NAMES = Names()
 
 @dataclass(frozen=True, slots=True)
 class RemoteCaller:
-    """The address, TLS status and credentials of the client that makes a call."""
-
     address: str
     """The client's network address, as ``host:port``."""
     is_encrypted: bool = False
@@ -29,7 +27,6 @@ class RemoteCaller:
 
     @property
     def host(self) -> str:
-        """The client's IP address, without the port and the IPv6 zone."""
         host, _ = split_address(self.address)
         return host.partition("%")[0]
 

@@ -14,8 +14,6 @@ Metadata: TypeAlias = Sequence[tuple[str, str]]
 
 
 class Status(enum.Enum):
-    """A gRPC status code."""
-
     OK = 0
     CANCELLED = 1
     UNKNOWN = 2

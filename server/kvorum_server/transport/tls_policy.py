@@ -24,7 +24,6 @@ class PlainHosts:
         self._reported: set[str] = set()
 
     def add(self, host: str) -> None:
-        """Report `host`, unless it was reported recently."""
         if host not in self._reported:
             if len(self._reported) >= HOSTS_REPORTED_MAX:
                 self._reported.clear()

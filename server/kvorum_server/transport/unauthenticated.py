@@ -121,14 +121,12 @@ class UnauthenticatedConnections:
         return self._evict()
 
     def start_tls(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
-        """Count the memory of the TLS state of `connection`."""
         if connection in self._all:
             self._overhead_bytes += TLS_OVERHEAD_BYTES - connection.overhead_bytes
             connection.overhead_bytes = TLS_OVERHEAD_BYTES
         return self._evict()
 
     def start_http1(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
-        """Count `connection` against the limit for HTTP/1.1."""
         if connection in self._all:
             self._http1.add(connection)
         return self._evict()

@@ -31,8 +31,6 @@ PREFIXES: Final = ("/v1/kv", WATCH_PATH)
 
 
 class Operation(NamedTuple):
-    """The handler of one HTTP method on one path, and the query parameters that it accepts."""
-
     serve: Callable[[RestCall], Awaitable[web.StreamResponse]]
     parameters: tuple[str, ...] = ()
 
@@ -82,7 +80,6 @@ class RestApi:
         """
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the routes of the API and of its OpenAPI description."""
         return [
             web.get("/v1/openapi.json", _describe),
             *(

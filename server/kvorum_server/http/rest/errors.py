@@ -29,8 +29,6 @@ HEADERS_OF_STATUS: Final[Mapping[HTTPStatus, Mapping[str, str]]] = {
 
 
 class RestError(Exception):
-    """A failed HTTP request, with its status, a machine-readable `code` and a `message`."""
-
     def __init__(self, status: HTTPStatus, code: str, message: str) -> None:
         super().__init__(message)
         self.status = status
@@ -38,13 +36,11 @@ class RestError(Exception):
         self.headers = dict(HEADERS_OF_STATUS.get(status, {}))
 
     def response(self) -> web.Response:
-        """Return the HTTP response that reports this error as JSON."""
         headers = {**HEADERS, **self.headers, "Content-Type": "application/json"}
         return web.Response(status=self.status, body=json_line(self.document), headers=headers)
 
 
 def rest_error(error: KvorumError | RestError) -> RestError:
-    """Convert an `error` of the client library to a RestError. Return a RestError unchanged."""
     if isinstance(error, RestError):
         return error
     found = error_status(error)
@@ -59,5 +55,4 @@ def rest_error(error: KvorumError | RestError) -> RestError:
 
 
 def json_line(document: object) -> bytes:
-    """Encode `document` as one line of ASCII JSON, including the line break."""
     return json.dumps(document, separators=(",", ":")).encode() + b"\n"

@@ -19,7 +19,6 @@ REVISION: Final = re.compile("[1-9][0-9]{0,17}")
 
 
 def entity_tag(revision: int) -> str:
-    """Return the value of the ``ETag`` header for a key that was last written at `revision`."""
     return f'"{revision}"'
 
 
@@ -31,7 +30,6 @@ class Tags:
     is_any: bool = False
 
     def matches(self, revision: int) -> bool:
-        """Return whether an existing key that was last written at `revision` matches."""
         return self.is_any or revision in self.revisions
 
 

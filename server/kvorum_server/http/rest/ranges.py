@@ -36,8 +36,6 @@ LIMIT_MAX: Final = 1000
 
 
 class Ranges:
-    """Serves the REST requests that cover many keys: listings and watches."""
-
     def __init__(self, streams: OpenStreams) -> None:
         self._streams = streams
         self._encoder = EventEncoder(encode_events)

@@ -51,7 +51,6 @@ class Parameters:
             self._values[name] = percent_decode(value)
 
     def key(self, name: str) -> bytes | None:
-        """Return the parameter `name` as bytes, or None if it is absent."""
         return self._values.get(name)
 
     def flag(self, name: str) -> bool:
@@ -62,7 +61,6 @@ class Parameters:
         return value != b"false"
 
     def integer(self, name: str, default: int = 0, maximum: int = INT64_MAX) -> int:
-        """Return the parameter `name` as a positive integer, or `default` if it is absent."""
         value = self._values.get(name)
         if value is None:
             return default
@@ -73,7 +71,6 @@ class Parameters:
         return int(value)
 
     def seconds(self, name: str) -> float | None:
-        """Return the parameter `name` as a number of seconds, or None if it is absent."""
         value = self._values.get(name)
         if value is not None and not re.fullmatch(rb"\d{1,15}(\.\d+)?", value):
             raise self._invalid(

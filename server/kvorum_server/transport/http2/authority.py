@@ -32,8 +32,6 @@ HUFFMAN_PREFIXES: Final = (
 
 
 class AuthorityRepair:
-    """Repairs the bytes that a client sends on one HTTP/2 connection."""
-
     def __init__(self) -> None:
         self.is_needed = True
         """False once the connection's first request has turned out to need no repair."""

@@ -61,7 +61,6 @@ class RequestBudget:
                 request.evict()  # so that the others can complete
 
     def release(self, request: PendingRequest, held_bytes: int) -> None:
-        """Stop counting `request`, which held `held_bytes`."""
         self.used_bytes -= held_bytes
         del self._started_at[request]
 

@@ -61,8 +61,6 @@ class CallHandler(Protocol):
 
 
 class CallCounts:
-    """The metrics of one gRPC method."""
-
     def __init__(self) -> None:
         self.started = 0
         self.ended = [0] * len(Status)
@@ -156,7 +154,6 @@ class Call:
         self._is_paused = True
 
     def resume_reading(self) -> None:
-        """Undo :meth:`pause_reading`."""
         self._is_paused = False
         self.received_at = self._context.now
         if self._unacknowledged_bytes:
@@ -284,7 +281,6 @@ class Call:
         self.account()
 
     def evict(self) -> None:
-        """End this call with a "node is overloaded" error, to free the memory of its request."""
         self.fail(overloaded("incomplete requests"))
 
     # --- Responding ---
@@ -297,7 +293,6 @@ class Call:
         return size <= SMALL_REPLY_BYTES and outbox.has_headroom()
 
     def can_send(self, size: int) -> bool:
-        """Return whether the limits on unsent data allow a message of `size` bytes."""
         return self._context.outbox.has_capacity(self.stream_id, size)
 
     def wait_for_capacity(self, size: int) -> None:
@@ -351,7 +346,6 @@ class Call:
             return
 
     def send_body(self, data: bytes) -> None:
-        """Queue `data` as the next part of the response body."""
         if self.is_over or not data:
             return
         self._context.outbox.added(len(data))
@@ -414,7 +408,6 @@ class Call:
         self._context.unsent_responses -= 1  # `_end` has counted this call
 
     def start_counting(self, counts: CallCounts | None) -> None:
-        """Record this call in `counts`, if its method has any."""
         if counts is not None:
             self.counts = counts
             counts.started += 1

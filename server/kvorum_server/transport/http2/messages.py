@@ -53,13 +53,11 @@ class BadRequest(Exception):
 
 
 def overloaded(resource: str) -> BadRequest:
-    """Return the error for a request that exceeds the node's limit for `resource`."""
     message = f"the node is overloaded with {resource}; try again shortly"
     return BadRequest(Status.RESOURCE_EXHAUSTED, message, "BUSY")
 
 
 def too_large() -> BadRequest:
-    """Return the error for a message that exceeds MESSAGE_BYTES_MAX."""
     message = f"the request message is larger than {MESSAGE_BYTES_MAX} bytes; send less data"
     return BadRequest(Status.RESOURCE_EXHAUSTED, message, "LIMIT_EXCEEDED")
 
@@ -153,6 +151,5 @@ class Inflater:
             self._member = zlib.decompressobj(WINDOW_BITS[self._encoding])
 
     def finish(self) -> None:
-        """Check that the input was complete."""
         if not self._member.eof:
             raise zlib.error("the compressed data is truncated")

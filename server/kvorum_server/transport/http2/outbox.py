@@ -56,7 +56,6 @@ class Outbox:
         self._wake = _no_transport
 
     def added(self, size: int) -> None:
-        """Count `size` more unsent bytes, and request a flush."""
         self.unsent_bytes += size
         self._budget.unsent_bytes += size
         self.request_flush()
@@ -91,7 +90,6 @@ class Outbox:
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
 
     def has_capacity(self, stream_id: int, size: int) -> bool:
-        """Like :meth:`admits`, but also check the limit of the stream `stream_id`."""
         return self.admits(size) and self._engine.queued_body_size(stream_id) <= STREAM_BYTES_MAX
 
     def wait(self, stream_id: int, size: int) -> None:
@@ -142,7 +140,6 @@ class Outbox:
         self._blocked.clear()
 
     def forget(self, stream_id: int) -> None:
-        """Stop tracking the closed stream `stream_id`."""
         if self._waiting or self._blocked or self._unread_checks:
             self.window_opened(stream_id, PROGRESS_BYTES_MIN)  # clears its stall and block
             self._waiting.pop(stream_id, None)

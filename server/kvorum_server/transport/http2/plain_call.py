@@ -68,12 +68,10 @@ class PlainQueue:
         self._waiting: dict[PlainCall, bytes] = {}
 
     def add(self, call: "PlainCall", request: bytes) -> None:
-        """Start or queue the fully received `request`."""
         self._waiting[call] = request
         self._start_next()
 
     def remove(self, call: "PlainCall") -> None:
-        """Forget `call`. If it was running, start the next request."""
         self._waiting.pop(call, None)
         if call in self._running:
             self._running.remove(call)
@@ -156,7 +154,6 @@ class PlainCall(asyncio.Transport):
             self._protocol.resume_writing()
 
     def cancelled(self) -> None:
-        """Report a disconnect to the HTTP/1.1 server."""
         self._disconnect()
 
     # --- asyncio.Transport ---

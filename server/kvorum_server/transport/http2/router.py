@@ -77,11 +77,9 @@ class Rejection:
         self._ending = (status_of(error), error.message) if ending is None else ending
 
     def received(self, message: bytes) -> None:
-        """Discard `message`, and send the error."""
         self.half_closed()
 
     def half_closed(self) -> None:
-        """End the call with the error."""
         self._call.finish(self._ending[0], self._ending[1], [(ERROR_KEY, self._code)])
 
     def writable(self) -> None:
@@ -113,7 +111,6 @@ class Router:
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:
-        """Clear the cache if `version` has changed since the last call."""
         if version != self._accounts_version:
             self._accounts_version = version
             self.clear_cache()

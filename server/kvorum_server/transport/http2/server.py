@@ -79,7 +79,6 @@ class Http2Server:
         return protocol
 
     def forget(self, protocol: "Http2Protocol") -> None:
-        """Stop tracking `protocol`, whose HTTP/2 connection has closed."""
         self._protocols.pop(protocol, None)
         if not self._protocols and self._timer is not None:
             self._timer.cancel()
@@ -94,7 +93,6 @@ class Http2Server:
             protocol.flush()
 
     def enforce_reply_budget(self) -> None:
-        """Abort the connections with the most unsent bytes while the budget is exceeded."""
         while self.replies.is_exceeded:
             max(self._protocols, key=lambda protocol: protocol.http2.outbox.unsent_bytes).abort()
 
@@ -193,11 +191,9 @@ class Http2Protocol(asyncio.Protocol):
             self._server.enforce_reply_budget()
 
     def pause_writing(self) -> None:
-        """Stop writing responses, because the transport's write buffer is full."""
         self._is_full = True
 
     def resume_writing(self) -> None:
-        """Resume writing responses and reading requests, because the write buffer has drained."""
         self._is_full = False
         self.http2.transport_drained()
         self._resume_reading()
@@ -213,7 +209,6 @@ class Http2Protocol(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Cancel all calls and close the connection immediately."""
         self.http2.lost()
         self._transport.abort()
 
@@ -229,6 +224,5 @@ class Http2Protocol(asyncio.Protocol):
             self.lost.set_result(None)
 
     async def close(self) -> None:
-        """Abort the connection, and wait until it is closed."""
         self.abort()
         await asyncio.shield(self.lost)

@@ -51,7 +51,6 @@ class Tasks:
         call.finish(Status.UNKNOWN, "the call failed unexpectedly; see the log of the node")
 
     async def close(self) -> None:
-        """Cancel all tasks and wait for them."""
         for task in self._running:
             task.cancel()
         if self._running:
@@ -104,7 +103,6 @@ class TaskCall:
 
     @property
     def has_message(self) -> bool:
-        """Whether :meth:`read` would return a message without waiting."""
         return self._message is not None
 
     def _take(self, message: bytes) -> bytes:
@@ -150,7 +148,6 @@ class TaskCall:
         return self.call.can_send(size)
 
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until the limits on unsent data allow a message of `size` bytes."""
         while not self.call.can_send(size):
             self._writer = self._tasks.loop.create_future()
             self.call.wait_for_capacity(size)
@@ -162,12 +159,10 @@ class TaskCall:
         return None if deadline == NEVER else deadline - self._tasks.loop.time()
 
     async def abort(self, status: Status, message: str, metadata: Metadata = (), /) -> NoReturn:
-        """End the call with a status, a message and trailing metadata. Never returns."""
         self.call.finish(status, message, metadata)
         raise Aborted(message)
 
     def interrupt(self, status: Status, message: str, metadata: Metadata) -> None:
-        """End the call with `status`, and cancel its coroutine."""
         self.call.finish(status, message, metadata)
         self.cancelled()
 
@@ -198,16 +193,13 @@ class TaskCall:
             self._continue_reading()
 
     def half_closed(self) -> None:
-        """Let :meth:`read` report the end of the request."""
         self._has_ended = True
         self._continue_reading()
 
     def writable(self) -> None:
-        """Resume :meth:`wait_for_capacity`."""
         _wake(self._writer)
 
     def cancelled(self) -> None:
-        """Cancel the coroutine that serves this call, if it has started."""
         task, self._task = self._task, None  # the task's traceback would refer back to this call
         if task is not None:
             task.cancel()
