@@ -125,6 +125,8 @@ EXPIRY_HISTORY_LEVEL: Final = 8
 """The history records the lease of each write, and the expiry of each TTL that a change removes."""
 FORMAT_5_LEVEL: Final = 8
 """Rows are marked as format 5, which release 0.5 rejects, as with `FORMAT_4_LEVEL`."""
+LEASE_ID_RUNS_LEVEL: Final = 8
+"""The search for an unused lease id skips a run of taken ids in growing steps."""
 MANY_PARTITIONS_LEVEL: Final = 8
 """Generated lease ids differ between partitions even if there are more than 1,024."""
 OVERDUE_KEYS_LEVEL: Final = 8

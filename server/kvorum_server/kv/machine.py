@@ -39,6 +39,7 @@ from kvorum_proto.levels import (
     EXPIRING_KEYS_LEVEL,
     EXPIRY_HISTORY_LEVEL,
     FEATURE_LEVEL,
+    LEASE_ID_RUNS_LEVEL,
     OVERDUE_KEYS_LEVEL,
     RAISED_LIMITS_LEVEL,
     RANGE_DELETE_IDS_LEVEL,
@@ -440,6 +441,7 @@ class KvMachine:
         self._sessions.begin_entry(entry.index, entry.stamp)
         self._request_ids.begin_entry(entry.stamp)
         leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
+        leases.skips_id_runs = entry.level >= LEASE_ID_RUNS_LEVEL
         leases.enforces_ttls = entry.level >= OVERDUE_KEYS_LEVEL
         versions.begin_entry(entry.stamp, entry.level)
         versions.timeline.begin_entry(

@@ -45,6 +45,9 @@ from kvorum_server.storage.rows import (
 ID_OFFSET_BITS = 36
 """The low bits of a generated lease id that do not depend on the partition."""
 
+ID_STEP_MAX = 1 << 20
+"""The longest step in the search for an unused id, so that the id stays near the log index."""
+
 HEAP_POPS_MAX = 4096
 """The most heap entries that one call of ``due`` examines, and the base size of a cleaning step."""
 
@@ -135,6 +138,7 @@ class LeaseTable:
         "lag_ms",
         "owners",
         "records_expiry",
+        "skips_id_runs",
         "stalled_until",
         "stamp",
         "user",
@@ -156,6 +160,8 @@ class LeaseTable:
         """Whether the current entry treats a key as expired once its TTL has passed, even before
         the leader proposes the expiry (see ``commands/overdue.py``).
         """
+        self.skips_id_runs = False
+        """Whether the current entry searches for an unused id in growing steps."""
         self.stamp = 0
         """The log time of the entry being applied."""
         self.user = 0
@@ -370,6 +376,12 @@ class LeaseTable:
         more than its ``2**POSITION_BITS`` ids.
         """
         while self._is_taken(self._next_identity):
+            # With raised limits, each large transaction can lengthen the run of taken ids. Reading
+            # the whole run would make every entry slower than the previous one.
+            step = 1
+            while self.skips_id_runs and self._is_taken(self._next_identity + step):
+                self._next_identity += step
+                step = min(2 * step, ID_STEP_MAX)
             self._next_identity += 1
         self._next_identity += 1
         return self._next_identity - 1

@@ -147,6 +147,17 @@ def test_invariant_check_detects_a_heap_that_was_not_cleaned() -> None:
         table.leases.check_invariants()
 
 
+@pytest.mark.parametrize(("skips_id_runs", "expected"), [(False, 1026), (True, 1124)])
+def test_generated_id_skips_a_run_of_taken_ids_without_reading_each(
+    skips_id_runs: bool, expected: int
+) -> None:
+    leases = Table().begin(0)
+    leases.skips_id_runs = skips_id_runs
+    for identity in (1024, 1025, *range(1027, 1124)):
+        leases.grant(identity, 100)
+    assert leases.grant(0, 100) == expected
+
+
 def test_every_partition_has_its_own_id_offset_from_level_8() -> None:
     offsets = [id_offset_of(group, 8) for group in range(1, 65_537)]
     assert len(set(offsets)) == len(offsets)
