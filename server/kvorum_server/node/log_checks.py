@@ -19,7 +19,8 @@ INTERVAL_SECONDS = 600.0
 
 
 class LogChecks:
-    """Checks all segments periodically, and with each comparison of the replicas' states.
+    """Checks all segments periodically, with each comparison of the replicas' states, and after a
+    sync has failed to read one.
 
     `run` exhausts an iterator in a background thread, and then calls the given callback.
     """
@@ -48,7 +49,7 @@ class LogChecks:
         # `kvorum verify` starts a state check in every group, so the index of one group's latest
         # check shows whether the command has run.
         compared_index = self._replicas[min(self._replicas)].state_check.index
-        if now >= self._due_at or compared_index != self._compared_index:
+        if now >= self._due_at or self._wal.needs_check or compared_index != self._compared_index:
             self._due_at = now + INTERVAL_SECONDS
             self._compared_index = compared_index
             self._is_running = True

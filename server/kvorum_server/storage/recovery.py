@@ -323,9 +323,8 @@ def read_back(
     """
     found: dict[GroupId, list[Entry]] = {group: [] for group in sorted(groups)}
     for segment in segments:
-        file = disk.open(segment.name)
-        data = file.read(0, segment.size_bytes)
-        file.close()
+        with closing(disk.open(segment.name)) as file:
+            data = file.read(0, segment.size_bytes)
         for group, log in found.items():
             replica = state.replicas[group]
             lowest, highest = live.range_of(segment.number, group)

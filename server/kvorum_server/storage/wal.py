@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from kvorum_server.storage.disk import Disk, NoSpaceLeft
-from kvorum_server.storage.errors import DiskFailure
+from kvorum_server.storage.errors import DiskFailure, WalDamage
 from kvorum_server.storage.extent import Extent
 from kvorum_server.storage.log_state import LiveEntries, LogState
 from kvorum_server.storage.record import NodeIdentity, Record, frame_of
@@ -84,13 +84,14 @@ class WriteAheadLog:
         "_live",
         "_must_probe",
         "_records_end",
-        "_rewrite_did_not_fit",
+        "_rewrite_failed",
         "_segment_bytes",
         "_segments",
         "_spares",
         "_state",
         "_syncing",
         "_unsynced",
+        "needs_check",
         "retained",
     )
 
@@ -117,8 +118,10 @@ class WriteAheadLog:
         """The segments that were written since the last sync. They stay open until the next one."""
         self._syncing = False
         self._failed = False
-        self._rewrite_did_not_fit = False
-        """Whether the disk was too full for the last :meth:`_rewrite_old_entries`."""
+        self._rewrite_failed = False
+        """Whether the last :meth:`_rewrite_old_entries` could not read or append its entries."""
+        self.needs_check = False
+        """Whether a sync has failed to read an old segment since the last ``begin_check``."""
         self._disk_bytes = sum(segment.size_bytes for segment in (*self._segments, *self._spares))
 
     @classmethod
@@ -255,6 +258,7 @@ class WriteAheadLog:
     def begin_check(self, number: int) -> SegmentCheck | None:
         """Return a check of the segment `number`, or None if the log no longer has it."""
         self._check_usable()
+        self.needs_check = False
         if number not in self.segment_numbers:
             return None
         if number < self._durable.segment:
@@ -295,9 +299,9 @@ class WriteAheadLog:
     def sync(self) -> None:
         """Make all records durable, delete obsolete segments and preallocate new ones. Blocks.
 
-        Raise DiskFailure on an I/O error, after which the log is unusable. Raise WalDamage if
-        entries that must be copied out of an old segment are corrupt. If the disk is too full to
-        preallocate, only ``reserve_ok`` becomes False.
+        Raise DiskFailure on an I/O error, after which the log is unusable. If an old segment is
+        unreadable, only ``needs_check`` becomes True. If the disk is too full to preallocate, only
+        ``reserve_ok`` becomes False.
         """
         self._check_usable()
         self._syncing = True
@@ -363,7 +367,7 @@ class WriteAheadLog:
             "the tracked segments differ"
         )
         assert self.has_unsynced == bool(self._unsynced), "unsynced writes in no segment"
-        if not (self.has_unsynced or self._rewrite_did_not_fit):
+        if not (self.has_unsynced or self._rewrite_failed):
             assert not self._stragglers()[0], "a few entries keep a large log"
 
     def _check_usable(self) -> None:
@@ -519,19 +523,26 @@ class WriteAheadLog:
         Without this, a group that cannot compact, for example because it has no quorum, would keep
         all later segments on disk.
         """
-        self._rewrite_did_not_fit = False
+        if self.needs_check:
+            return False
+        self._rewrite_failed = False
         groups, holding = self._stragglers()
         if not groups:
             return False
         state = self._state
-        logs = read_back(self._disk, holding, groups, self._live, state)
+        try:
+            logs = read_back(self._disk, holding, groups, self._live, state)
+        except (WalDamage, OSError):
+            # Stopping the node would lose the entries in memory, which can replace the segment.
+            self.needs_check = self._rewrite_failed = True
+            return False
         try:
             self._append(
                 [record for group in logs for record in state.rewrite_records(group, logs[group])]
             )
         except NoSpaceLeft:
-            self._rewrite_did_not_fit = True
-        return not self._rewrite_did_not_fit
+            self._rewrite_failed = True
+        return not self._rewrite_failed
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
         """Return the groups that still need the oldest segment, and the segments with their

@@ -158,16 +158,28 @@ def test_uncompacted_group_does_not_pin_old_segments(
     assert recovered.replicas[2] == before.replicas[2]
 
 
-def test_unreadable_old_entry_is_corruption() -> None:
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_unreadable_old_entry_can_be_superseded_after_a_sync(is_deleted: bool) -> None:
     disk = simulated()
     log = log_of_one_group(disk)
     persisted(log, ReplicaCreated(2, 1, 6, MEMBERS), EntriesAppended(2, 1, IDLE))
     (name,) = log.segment_names
     disk.flip(name, disk.open(name).read(0, SEGMENT_BYTES).index(b"idle"), 3)
-    with pytest.raises(WalDamage, match="entry 1 of group 2 cannot be read"):
-        persisted(log, entries(1, 1, size=REWRITE_DIVISOR * SEGMENT_BYTES))
+    if is_deleted:
+        disk.remove(name)
+    large = entries(1, 1, size=REWRITE_DIVISOR * SEGMENT_BYTES)
+    persisted(log, large)
+    assert log.needs_check
     with pytest.raises(WalDamage):
-        opened(disk)
+        opened(copy.deepcopy(disk))
+
+    assert log.begin_check(1) is not None
+    assert log.supersede(1, {1: large.entries, 2: IDLE})
+    log.sync()
+    assert not log.needs_check
+    disk.crash()
+    _, recovered = opened(disk)
+    assert tuple(recovered.replicas[2].entries) == IDLE
 
 
 def test_superseded_entries_keep_no_segment() -> None:
