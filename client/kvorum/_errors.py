@@ -304,11 +304,13 @@ def from_wire(error: wire.Error) -> KvorumError:
     OutOfBounds('the sum is 11; maximum is 10')
     """
     message = error.message or f"the node rejected the request with error code {error.code}"
+    exception: KvorumError
     if error.code == wire.COMPACTED:
-        return Compacted(message, error.oldest_revision)
-    if error.code == wire.CONFLICT:
-        return Conflict(message, None)
-    exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
+        exception = Compacted(message, error.oldest_revision)
+    elif error.code == wire.CONFLICT:
+        exception = Conflict(message, None)
+    else:
+        exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
     exception._code = error.code
     exception._rule = rule_of(error)
     if error.has_yielded and isinstance(exception, Locked):

@@ -22,6 +22,7 @@ def test_every_error_code_has_an_exception(code: wire.ErrorCode) -> None:
     error = from_wire(wire.Error(code=code, message="what to do", oldest_revision=7))
     assert isinstance(error, KvorumError)
     assert str(error) == "what to do"
+    assert error._code == code
     if code != wire.UNSPECIFIED:
         assert type(error) is not KvorumError, "each error code needs its own class"
 
