@@ -24,17 +24,19 @@ class ReadWriteLock:
     because `read` and `write` return a new `Lock` each time.
 
     Do not request a second lock while holding one. The task deadlocks if either lock is a write
-    lock. With two read locks, it deadlocks if a writer has started to wait in the meantime. The
-    example nests locks only to show which ones exclude each other.
+    lock. With two read locks, it deadlocks if a writer has started to wait in the meantime.
 
     Example::
 
         catalog = kv.read_write_lock("catalog", ttl=10)
-        async with catalog.read() as one, catalog.read() as another:
-            assert one.held and another.held
-            assert not await catalog.write().try_acquire()
         async with catalog.write():
-            assert not await catalog.read().try_acquire()
+            await kv.put_many({"price/tea": "3", "price/coffee": "4"})
+
+        async def count_prices():
+            async with catalog.read():
+                return await kv.count(prefix="price/")
+
+        assert await asyncio.gather(count_prices(), count_prices()) == [2, 2]
     """
 
     def __init__(self, client: RecipeClient, name: Bytes, options: "partial[Lock]") -> None:

@@ -110,7 +110,8 @@ def _parse_arguments(arguments: Sequence[str]) -> Namespace:
         action="append",
         default=[],
         metavar="DIRECTORY",
-        help="Copy the rows that are unreadable in --data from this stopped node; repeatable.",
+        help="Copy the rows, newer log entries and groups that --data lacks or cannot read from "
+        "this stopped node; repeatable.",
     )
     options.add_argument(
         "--accept-loss",
