@@ -385,7 +385,7 @@ async def _member(client: MemberMethods, name: str, timeout: Duration | None) ->
 
 
 async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: Duration | None) -> T_co:
-    await caller.table("members", timeout)  # waits for the first connection
+    _, timeout = await caller.connect("members", timeout)
     query = Query()
     query.members.SetInParent()
     route = caller.dispatcher.route(CATALOG_GROUP)
@@ -393,7 +393,7 @@ async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: Durati
 
 
 async def _change(caller: Caller, submission: Submission, timeout: Duration | None) -> None:
-    await caller.table("members", timeout)  # waits for the first connection
+    _, timeout = await caller.connect("members", timeout)
     batch = CommandBatch(submissions=[submission])
     route = caller.dispatcher.route(CATALOG_GROUP)
     done = replace(DONE, request=submission.WhichOneof("command") or "")

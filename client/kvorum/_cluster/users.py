@@ -55,7 +55,7 @@ class UserMethods(KeyValue):
             assert "readers" in [role.name for role in (await kv.accounts()).roles]
         """
         caller = self._caller
-        await caller.table("accounts", timeout)  # waits for the first connection
+        _, timeout = await caller.connect("accounts", timeout)
         query = Query()
         query.users.SetInParent()
         return await caller.query(caller.dispatcher.route(CATALOG_GROUP), query, ACCOUNTS, timeout)
@@ -148,7 +148,7 @@ class UserMethods(KeyValue):
         """
         caller = self._caller
         query = Query()
-        await caller.table("accounts", timeout)  # waits for the first connection
+        _, timeout = await caller.connect("accounts", timeout)
         query.users.SetInParent()
         numbers = await caller.query(
             caller.dispatcher.route(CATALOG_GROUP), query, _NUMBERS, timeout

@@ -19,6 +19,7 @@ from kvorum._core.subscriptions import Reader
 from kvorum._core.watch_registry import FEEDS_PER_STREAM
 from kvorum._errors import DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 from kvorum._io.connections import Connections
+from kvorum._io.countdown import Countdown
 from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS
 from kvorum._io.tracing import SpanTarget
@@ -107,6 +108,17 @@ class Caller:
             table = self.dispatcher.table
             assert table is not None, "the first hello provides the table"
         return table
+
+    async def connect(
+        self, purpose: str, timeout: Duration | None
+    ) -> tuple[RoutingTable, Duration | None]:
+        """Like `table`, but also return the part of `timeout` that remains for the request."""
+        table = self.dispatcher.table
+        if table is not None:
+            return table, timeout
+        with Countdown(self.seconds(timeout)) as countdown:
+            table = await self.table(purpose, timeout)
+        return table, countdown.remaining
 
     async def revisions(
         self,
@@ -327,7 +339,7 @@ class Caller:
         """Send a command to the group of `key`, and return its result."""
         table = self.dispatcher.table
         if table is None:
-            table = await self.table(decoder.arm, timeout)
+            table, timeout = await self.connect(decoder.arm, timeout)
         route = self.dispatcher.route(table.group_of(key))
         return await self.finish(self.start_command(route, batch, decoder, timeout))
 

@@ -56,7 +56,7 @@ async def fenced_write(
     timeout: Duration | None,
 ) -> T:
     """Send the command in `batch` and return its result, or raise the loss of one of `fences`."""
-    table = await caller.table(decoder.arm, timeout)
+    table, timeout = await caller.connect(decoder.arm, timeout)
     check_cluster(caller, fences)
     budget = CommitBudget(caller.seconds(timeout))
     loop = asyncio.get_running_loop()

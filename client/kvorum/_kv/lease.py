@@ -14,7 +14,8 @@ from typing import Self, SupportsIndex
 
 from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attribute, releasing
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
-from kvorum._errors import InvalidRequest, LeaseExists, LeaseLost
+from kvorum._errors import DeadlineExceeded, InvalidRequest, LeaseExists, LeaseLost
+from kvorum._io.countdown import Countdown
 from kvorum._io.loop_lock import LoopLock
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.lease_keeper import INHERITED, LeaseKeeper, wait_for_key_deletion
@@ -23,6 +24,7 @@ from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import Put, Txn, as_ttl_ms
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch
+from kvorum_proto.net.timeouts import stepped_timeout
 
 
 class Lease:
@@ -79,13 +81,14 @@ class Lease:
 
     async def __aenter__(self) -> Self:
         with self._reentry:
-            table = await self._leases.caller.table("lease_grant", None)
+            caller = self._leases.caller
+            table, timeout = await caller.connect("lease_grant", None)
             self._id = self._leases.new_id()
             self._is_open = True
             self._guard.reset(self._loss)
             if len(table.groups) == 1:  # otherwise each part is granted with its first key
                 try:
-                    await self._grant_in(table.groups[0])
+                    await self._grant_in(table.groups[0], caller.seconds(timeout))
                 except BaseException:
                     self._end()
                     raise
@@ -132,14 +135,20 @@ class Lease:
         parts, self._parts = self._parts, {}
         return list(parts.values())
 
-    async def _grant_in(self, group: int) -> int:
-        """Grant this lease in `group` if necessary, and return its id. Raise `LeaseLost` if it is
-        lost, or `InvalidRequest` outside its `async with` block.
+    async def _grant_in(self, group: int, seconds: float) -> float:
+        """Grant this lease in `group` if necessary, and return the rest of the timeout `seconds`.
+
+        Raise `LeaseLost` if the lease is lost, or `InvalidRequest` outside its `async with` block.
         """
         if group not in self._parts:
-            async with self._granting.current():
-                if group not in self._parts and self._is_open:
-                    await self._grant_part(group)
+            with Countdown(seconds) as countdown:
+                granting = await self._acquire_granting(seconds)
+                try:
+                    if group not in self._parts and self._is_open:
+                        await self._grant_part(group, countdown)
+                finally:
+                    granting.release()
+            seconds = countdown.remaining
         if self.lost.is_set():
             raise self._guard.failure()
         if not self._is_open:
@@ -147,9 +156,21 @@ class Lease:
                 "the lease is not open: its 'async with' block has not started or has ended; use "
                 "the lease inside that block"
             )
-        return self._id
+        return seconds
 
-    async def _grant_part(self, group: int) -> None:
+    async def _acquire_granting(self, seconds: float) -> asyncio.Lock:
+        """Acquire and return the lock for grants, whose holder may have a longer timeout."""
+        granting = self._granting.current()
+        try:
+            async with stepped_timeout(seconds):
+                await granting.acquire()
+        except TimeoutError:
+            raise DeadlineExceeded(
+                f"the lease was not granted within {seconds:g} s; nothing was written"
+            ) from None
+        return granting
+
+    async def _grant_part(self, group: int, countdown: Countdown) -> None:
         """Create the part in `group`, and start renewing it."""
         caller = self._leases.caller
         leases = self._leases
@@ -166,15 +187,19 @@ class Lease:
             while not is_granted:
                 since = leases.now()
                 try:
-                    await caller.command(route, granting, LEASE_GRANT, None)
+                    await caller.command(route, granting, LEASE_GRANT, countdown.remaining)
                     is_granted = True
                 except LeaseExists:
                     # An earlier attempt succeeded, but its response was lost.
                     since = leases.now()
-                    renewal = caller.start_urgent(route, renewing, LEASE_KEEP_ALIVE, None)
+                    renewal = caller.start_urgent(
+                        route, renewing, LEASE_KEEP_ALIVE, countdown.remaining
+                    )
                     (ttl_ms,) = await caller.finish(renewal)
                     is_granted = ttl_ms > 0  # otherwise that grant has expired, so grant again
-            since = await leases.renew_if_late(group, self._id, ttl=self.ttl, since=since)
+            since = await leases.renew_if_late(
+                group, self._id, ttl=self.ttl, since=since, timeout=countdown.remaining
+            )
         finally:
             if not self._is_open:  # the lease ended while its grant was in flight
                 leases.revoke(group, self._id)
@@ -214,21 +239,25 @@ class BlockingLease(BlockingContext[Lease]):
     revoke = releasing(Lease.revoke)
 
 
-async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Grant `lease` in `group` if it is a `Lease` that does not exist there yet."""
+async def grant_in(group: int, lease: SupportsIndex | None, seconds: float) -> float:
+    """Grant `lease` in `group` if it is a `Lease` that does not exist there yet. Return the rest of
+    the timeout `seconds`.
+    """
     original = asynchronous(lease)
     # An integer id refers to a lease that the application has already granted.
     if isinstance(original, Lease):
-        await original._grant_in(group)
+        return await original._grant_in(group, seconds)
+    return seconds
 
 
-async def grant_all(group: int, txn: Txn) -> None:
-    """Call `grant_in` for the lease of every put in `txn`."""
+async def grant_all(group: int, txn: Txn, seconds: float) -> float:
+    """Call `grant_in` for the lease of every put in `txn`, and return the rest of `seconds`."""
     for operation in (*txn.then, *txn.otherwise):
         match operation:
             case Txn():
-                await grant_all(group, operation)
+                seconds = await grant_all(group, operation, seconds)
             case Put():
-                await grant_in(group, operation.lease)
+                seconds = await grant_in(group, operation.lease, seconds)
             case _:
                 continue
+    return seconds

@@ -188,7 +188,7 @@ class LeaseMethods(KeyValue):
         query.lease.lease = as_int64(lease, "lease")
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
-        table = await self._caller.table("lease", timeout)
+        table, timeout = await self._caller.connect("lease", timeout)
         if of_key is not None:
             route = self._caller.route(
                 table, as_key(of_key, "of_key"), stale=bool(query.consistency)
@@ -239,7 +239,7 @@ class LeaseMethods(KeyValue):
             lease = await kv.grant_lease(ttl=10)
             assert lease in [info.id for info in await kv.leases()]
         """
-        table = await self._caller.table("leases", timeout)
+        table, timeout = await self._caller.connect("leases", timeout)
         found: dict[int, list[LeaseInfo]] = {}
         for group in table.groups:
             query = Query()
@@ -291,8 +291,8 @@ class _Broadcast:
         self, command: Submission, decoder: Decoder[T]
     ) -> tuple[dict[int, T], list[BaseException]]:
         """Send `command` to every partition. Return the results by group, and the errors."""
-        table = await self._caller.table(decoder.arm, self._timeout)
-        return await self._send(table.groups, command, decoder, self._timeout)
+        table, timeout = await self._caller.connect(decoder.arm, self._timeout)
+        return await self._send(table.groups, command, decoder, self._caller.seconds(timeout))
 
     async def _send(
         self, groups: Collection[int], command: Submission, decoder: Decoder[T], seconds: float

@@ -89,7 +89,9 @@ class LeaseKeeper:
         """Return the seconds on a monotonic clock that keeps running during a suspend."""
         return self.caller.environment.clock()
 
-    async def renew_if_late(self, group: int, lease: int, *, ttl: float, since: float) -> float:
+    async def renew_if_late(
+        self, group: int, lease: int, *, ttl: float, since: float, timeout: float | None = None
+    ) -> float:
         """Renew `lease` if its grant, sent at `since`, took half of `ttl` or more, for example
         because it waited for a large delete. Return the time from which `ttl` counts.
         """
@@ -100,7 +102,7 @@ class LeaseKeeper:
         batch = CommandBatch()
         route = caller.dispatcher.route(group)
         batch.submissions.add().lease_keep_alive.leases.append(lease)
-        timeout = min(ttl, caller.seconds(None))
+        timeout = min(ttl, caller.seconds(timeout))
         try:
             renewal = caller.start_urgent(route, batch, LEASE_KEEP_ALIVE, timeout)
             (ttl_ms,) = await caller.finish(renewal)

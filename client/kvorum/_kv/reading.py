@@ -90,7 +90,7 @@ class ReadMethods(ClientBase):
             allow_staleness(query, max_staleness)
         table = self._caller.dispatcher.table
         if table is None:
-            table = await self._caller.table("get", timeout)
+            table, timeout = await self._caller.connect("get", timeout)
         route = self._caller.route(table, name, stale=max_staleness is not None)
         return await self._caller.query(route, query, GET, timeout)
 
@@ -130,7 +130,7 @@ class ReadMethods(ClientBase):
         stale = max_staleness is not None
         if max_staleness is not None:
             allow_staleness(template, max_staleness)
-        table = await self._caller.table("get", timeout)
+        table, timeout = await self._caller.connect("get", timeout)
 
         def start(name: bytes) -> Pending[Item | None]:
             query = Query()
@@ -267,7 +267,7 @@ class ReadMethods(ClientBase):
         query.range.count_only = True
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
-        table = await self._caller.table("count", timeout)
+        table, timeout = await self._caller.connect("count", timeout)
         calls = []
         for group in table.groups_of_range(key, range_end):
             route = self._caller.dispatcher.route(group, any_replica=max_staleness is not None)

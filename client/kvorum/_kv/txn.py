@@ -88,11 +88,11 @@ class TxnMethods(ClientBase):
         sent = batch.submissions.add().txn
         sent.SetInParent()
         write_txn(sent, txn)
-        table = await self._caller.table("txn", timeout)
+        table, timeout = await self._caller.connect("txn", timeout)
         group = table.group_of_txn(sent)
-        await grant_all(group, txn)
+        timeout = await grant_all(group, txn, self._caller.seconds(timeout))
         route = self._caller.dispatcher.route(group)
-        deadline = asyncio.get_running_loop().time() + self._caller.seconds(timeout)
+        deadline = asyncio.get_running_loop().time() + timeout
         try:
             if fences:
                 response = await fenced_write(self._caller, batch, TXN, fences, timeout)

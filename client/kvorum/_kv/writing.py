@@ -106,8 +106,10 @@ class WriteMethods(ClientBase):
             message.previous = True
         if lease is not None or ttl is not None:
             write_lifetime(message, lease, ttl)
-            table = await self._caller.table("put", None)
-            await grant_in(table.group_of(message.key), lease)
+            if lease is not None:
+                table, timeout = await self._caller.connect("put", timeout)
+                group = table.group_of(message.key)
+                timeout = await grant_in(group, lease, self._caller.seconds(timeout))
         return await _write(self._caller, message.key, batch, PUT, fences, timeout)
 
     async def put_many(
@@ -134,7 +136,7 @@ class WriteMethods(ClientBase):
             assert set(results) == {b"a", b"b"}
         """
         values = {as_key(key): as_bytes(value, "value") for key, value in items.items()}
-        table = await self._caller.table("put", timeout)
+        table, timeout = await self._caller.connect("put", timeout)
 
         def start(key: bytes) -> Pending[PutResult]:
             batch = CommandBatch()
@@ -321,8 +323,8 @@ class WriteMethods(ClientBase):
         # An absent key has no lease to keep.
         put.ignore_lease = bool(keep_ttl) and expected is not None
         if lease is not None:
-            table = await self._caller.table("txn", timeout)
-            await grant_in(table.group_of(name), lease)
+            table, timeout = await self._caller.connect("txn", timeout)
+            timeout = await grant_in(table.group_of(name), lease, self._caller.seconds(timeout))
         may_have_lease = expected.lease != 0 if isinstance(expected, Item) else expected is not None
         may_warn = may_have_lease and keep_ttl is None and not has_lifetime
         revision, had_lease = await exchange(

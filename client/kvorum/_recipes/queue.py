@@ -93,7 +93,8 @@ class Queue:
         content = as_bytes(value, "value")
         caller = self._client.caller
         due_ms = await self._due_ms(delay, timeout)
-        route = caller.route(await caller.table("put", timeout), self._keys.job)
+        table, timeout = await caller.connect("put", timeout)
+        route = caller.route(table, self._keys.job)
         response = await caller.finish(self._start_put(route, due_ms, timeout, content))
         if due_ms is not None:
             Schedule.of(self._client, self._keys).invalidate()
@@ -127,7 +128,8 @@ class Queue:
         warn_if_string(values, "values")
         contents = [as_bytes(value, "value") for value in values]
         due_ms = await self._due_ms(delay, timeout)
-        route = caller.route(await caller.table("put", timeout), self._keys.job)
+        table, timeout = await caller.connect("put", timeout)
+        route = caller.route(table, self._keys.job)
         start = partial(self._start_put, route, due_ms, timeout)
         responses = await caller.finish_each(start, contents)
         if due_ms is not None:

@@ -225,7 +225,7 @@ class TransactionMethods(KeyValue):
         identity = identity_of(transaction)
         batch = CommandBatch()
         batch.submissions.add().recover.transaction.CopyFrom(identity)
-        table = await self._caller.table("transaction", timeout)
+        table, timeout = await self._caller.connect("transaction", timeout)
         route = self._caller.dispatcher.route(table.known(identity.primary))
         call = self._caller.start_idempotent(route, batch, RECOVERED, timeout)
         return _OUTCOMES[await self._caller.finish(call)]
@@ -247,7 +247,7 @@ class TransactionMethods(KeyValue):
             for info in await kv.transactions():
                 print(info.id, info.outcome, info.age)
         """
-        table = await self._caller.table("transactions", timeout)
+        table, timeout = await self._caller.connect("transactions", timeout)
         query = Query()
         query.transactions.SetInParent()
         calls = [

@@ -658,7 +658,7 @@ class Transaction:
         _check_sizes(parts)
         if any(map(has_write_options, parts.values())):
             self._check_level()
-            await self._grant_leases(table)
+            await self._grant_leases(table, budget.deadline - loop.time())
         self._attempted = parts
         if self._parts.has_writes and budget.is_exhausted:
             raise DeadlineExceeded(
@@ -691,12 +691,12 @@ class Transaction:
                 f"the cluster is at {level}; run 'kvorum cluster level {WRITE_OPTIONS_LEVEL}'"
             )
 
-    async def _grant_leases(self, table: RoutingTable) -> None:
+    async def _grant_leases(self, table: RoutingTable, seconds: float) -> None:
         """Grant each put's `Lease` in the partition of its key, unless it already exists there."""
         try:
             for key, write in self._parts.writes.items():
                 if isinstance(write, Put):
-                    await grant_in(table.group_of(key), write.lease)
+                    seconds = await grant_in(table.group_of(key), write.lease, seconds)
         except UnknownOutcome as error:
             raise Unavailable(f"could not grant a lease; nothing was written: {error}") from error
 

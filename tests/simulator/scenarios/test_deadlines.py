@@ -7,12 +7,14 @@ import asyncio
 
 import pytest
 
-from kvorum import LockLost, Unavailable
+from kvorum import DeadlineExceeded, LockLost, Put, Unavailable, UnknownOutcome
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.discovery.members import view_of
 from tests.kit.tiers import rotated_after
+from tests.simulator.clients.process import ProcessClient
 from tests.simulator.scenarios.process_cluster import quiet_cluster
+from tests.simulator.world.scheduler import SECOND
 
 TTL = 1.5
 
@@ -174,3 +176,69 @@ def test_calls_to_unreachable_cluster_fail_at_their_timeout(setup):
 
     setup.enter(program).start()
     setup.finish()
+
+
+# --- The first connection and the grant of a `Lease` count towards the timeout of a call ---
+
+TIMEOUT = 3
+
+CALLS = {
+    "put": lambda kv: kv.put("k", "v", timeout=TIMEOUT),
+    "put with ttl": lambda kv: kv.put("k", "v", ttl=9, timeout=TIMEOUT),
+    "put_many": lambda kv: kv.put_many({"k": "v"}, timeout=TIMEOUT),
+    "get": lambda kv: kv.get("k", timeout=TIMEOUT),
+    "count": lambda kv: kv.count(prefix="k", timeout=TIMEOUT),
+    "txn": lambda kv: kv.txn(then=[Put("k", "v")], timeout=TIMEOUT),
+    "grant_lease": lambda kv: kv.grant_lease(9, timeout=TIMEOUT),
+    "members": lambda kv: kv.members(timeout=TIMEOUT),
+}
+
+
+async def check_times_out(call):
+    began = now()
+    with pytest.raises((DeadlineExceeded, Unavailable, UnknownOutcome)):
+        await call
+    assert now() - began == pytest.approx(TIMEOUT, abs=0.4)
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_call_that_connects_late_ends_by_its_deadline(name):
+    async def program(process):
+        first, *others = setup.cluster.nodes
+        crash(setup, first, *others)
+        process.loop.call_later(1, restart, setup, first)  # reachable, but without a quorum
+        async with ProcessClient(process, list(process.nodes), timeout=30) as kv:
+            await check_times_out(CALLS[name](kv))
+        restart(setup, *others)
+
+    with quiet_cluster(nodes=3) as setup:
+        setup.enter(program).start()
+
+
+def test_concurrent_writes_that_grant_a_lease_end_by_their_deadlines():
+    async def program(process):
+        async with process.client(timeout=30) as kv, kv.lease(ttl=60) as lease:
+            crash(setup, *setup.cluster.nodes)
+            await check_times_out(kv.put("k", "v", lease=lease, timeout=TIMEOUT))
+            slow = asyncio.create_task(kv.put("k", "v", lease=lease))
+            await asyncio.sleep(1)
+            await check_times_out(kv.txn(then=[Put("k", "v", lease=lease)], timeout=TIMEOUT))
+            restart(setup, *setup.cluster.nodes)
+            await slow
+
+    with quiet_cluster(partitions=2) as setup:
+        setup.enter(program).start()
+
+
+def test_pause_during_the_first_connection_does_not_use_up_the_timeout():
+    async def program(process):
+        async with process.client() as kv:
+            connecting = asyncio.create_task(kv._caller.connect("put", TIMEOUT))
+            await asyncio.sleep(0)
+            setup.scheduler.after(2 * TIMEOUT * SECOND, process.resume)
+            process.pause()
+            _, remaining = await connecting
+            assert remaining == pytest.approx(TIMEOUT, abs=0.4)
+
+    with quiet_cluster() as setup:
+        setup.enter(program).start()
