@@ -119,14 +119,11 @@ class Files:
 
     @property
     def ca(self) -> Path:
-        """The CA certificate that verifies this certificate."""
         return self.directory / f"{CA_NAME}.pem"
 
 
 @dataclass(frozen=True, slots=True)
 class IssuedCertificate:
-    """A newly issued certificate and its files."""
-
     certificate: Certificate
     files: Files
     replaced: Certificate | None = None
@@ -211,7 +208,6 @@ def make_user(
     force: bool = False,
     now: datetime | None = None,
 ) -> IssuedCertificate:
-    """Issue a user certificate. Raise Stop on failure."""
     fits = 0 < len(name.encode(errors="replace")) <= USER_NAME_BYTES_MAX
     if not fits or not name.isprintable() or name.strip() != name or ":" in name:
         raise Stop(
@@ -401,7 +397,6 @@ def _authority(directory: Path, now: datetime) -> _Authority:
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    """Return all certificates in a PEM file. Raise Stop on failure."""
     content = _read(path)
     try:
         return x509.load_pem_x509_certificates(content)

@@ -33,8 +33,6 @@ ARCHIVE_HINT = "for older changes, search an archive with 'kvorum history --from
 
 
 class Exit(IntEnum):
-    """The exit codes of all commands."""
-
     OK = 0
     NOT_FOUND = 1
     USAGE = 2

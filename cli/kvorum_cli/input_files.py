@@ -15,13 +15,12 @@ from kvorum_proto.user_files import expand_home
 
 
 def input_name(file: str | Path) -> str:
-    """Return the name of `file` for a message."""
     return "standard input" if str(file) == STANDARD_INPUT else str(file)
 
 
 def standard_output() -> BinaryIO:
     """Return standard output for data that must not be discarded. Raise Stop if it is closed."""
-    if sys.__stdout__ is None:  # `main` has replaced `sys.stdout` with the null device
+    if sys.__stdout__ is None:  # `main.py` has replaced `sys.stdout` with the null device
         raise Stop(Exit.INPUT_OUTPUT, "standard output is closed; redirect it, or give a file name")
     return sys.stdout.buffer
 

@@ -96,8 +96,6 @@ COMMANDS = {name: module for section in SECTIONS.values() for name, module in se
 
 
 class RootGroup(CommandGroup):
-    """The ``kvorum`` command itself."""
-
     def format_commands(self, _context: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands under their headings, aligned across all sections."""
         width = max(map(len, COMMANDS))
@@ -127,7 +125,6 @@ def cli(context: click.Context) -> None:
 
 
 def main() -> None:
-    """Run the command in ``sys.argv`` and exit."""
     # Replace streams that the shell closed (``>&-``). Standard input is opened write-only, so that
     # reading fails instead of returning an empty value.
     sys.stdin = sys.stdin or open(os.devnull, "w")  # noqa: SIM115 - for the life of the process
@@ -175,7 +172,6 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def usage_line(error: click.UsageError) -> str:
-    """Format a usage error as one line that points to ``--help``."""
     message = " ".join(error.format_message().split()).rstrip(".")
     if isinstance(error, click.NoSuchOption):
         message += hint_for(error)

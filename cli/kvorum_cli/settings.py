@@ -57,13 +57,9 @@ T = TypeVar("T")
 
 INT64_MAX = (1 << 63) - 1
 DATA_DEFAULT = "./kvorum-data"
-"""The default data directory of a local cluster."""
 CERTIFICATES_DEFAULT = "./kvorum-certs"
-"""The default directory in which ``kvorum cert`` stores the CA and the certificates it issues."""
 CA_DAYS_DEFAULT = 3650
-"""The default validity of a CA certificate, in days."""
 DAYS_DEFAULT = 365
-"""The default validity of a node or user certificate, in days."""
 ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
 BALANCING_VARIABLE = "KVORUM_BALANCING"
 BALANCING: tuple[str, ...] = get_args(Balancing)
@@ -113,7 +109,6 @@ class Settings:
 
     @property
     def endpoints_or_default(self) -> str:
-        """The endpoints from the option or the environment, or else those of ``kvorum up``."""
         return self.endpoints or os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
 
     @property
@@ -124,7 +119,6 @@ class Settings:
 
     @property
     def endpoints_given(self) -> bool:
-        """Whether the configured endpoints differ from the default endpoints of ``kvorum up``."""
         return self.endpoints_or_default != DEFAULT_ENDPOINTS
 
     @property
@@ -153,7 +147,6 @@ class Settings:
 
 
 def settings() -> Settings:
-    """Return the global options, such as ``--endpoints``, of the running CLI command."""
     root = click.get_current_context().find_root()
     return root.obj if isinstance(root.obj, Settings) else Settings()
 
@@ -548,7 +541,6 @@ class Command(click.Command):
             raise
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the command's options, then the global options."""
         _format_options(self, self.global_options, context, formatter)
 
     def format_epilog(self, context: click.Context, formatter: click.HelpFormatter) -> None:
@@ -602,7 +594,6 @@ class CommandGroup(click.Group):
         return list(self.commands)
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the subcommands, then the options."""
         self.format_commands(context, formatter)
         _format_options(self, self.global_options, context, formatter)
 

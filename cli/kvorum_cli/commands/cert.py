@@ -291,7 +291,6 @@ def revoked() -> None:
 
 
 def variables(made: IssuedCertificate) -> dict[str, str]:
-    """Return the environment variables that select this certificate, with absolute paths."""
     return {
         "KVORUM_TLS_CA": str(made.files.ca.absolute()),
         "KVORUM_TLS_CERTIFICATE": str(made.files.certificate.absolute()),

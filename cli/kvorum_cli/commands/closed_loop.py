@@ -37,7 +37,6 @@ class Samples:
     failures: Counter[str] = field(default_factory=Counter)
 
     def latencies_ns(self) -> Iterator[int]:
-        """Yield the duration of each successful call."""
         return map(int.__sub__, self.ended_ns, self.began_ns)
 
 

@@ -123,7 +123,6 @@ def missing_partitions(statuses: Sequence[NodeStatus]) -> list[int]:
 
 
 def check_all_partitions_reachable(statuses: Sequence[NodeStatus]) -> None:
-    """Raise Stop if a partition has no replica on any responding node."""
     if missing := missing_partitions(statuses):
         raise Stop(
             Exit.INCOMPLETE,
@@ -189,7 +188,6 @@ async def _watch(client: AsyncClient) -> None:
 
 
 def json_status(views: list[NodeView]) -> dict[str, object]:
-    """Return the JSON form of all node statuses and the unreachable nodes."""
     return {
         "nodes": [_json_node(view.address, view.status) for view in views if view.status],
         "tolerated_failures": _fault_tolerance(views).failures,

@@ -79,7 +79,6 @@ def doctor(data: Path | None) -> None:
 
 
 def _existing(data: Path | None) -> Path:
-    """Return the data directory, or its nearest parent that exists."""
     directory = (data or Path(DATA_DEFAULT)).absolute()
     while not directory.is_dir():
         directory = directory.parent

@@ -124,7 +124,6 @@ async def _observe(client: AsyncClient, name: str) -> None:
 
 
 def leader_line(leader: Participant | None) -> str:
-    """Format an election's leader as its fencing token, a tab and its value; "nobody" for None."""
     return "nobody" if leader is None else f"{leader.token}\t{escape(leader.value)}"
 
 

@@ -117,7 +117,6 @@ class Spool:
         """
 
     def add(self, line: int, entry: FileEntry) -> None:
-        """Append `entry`, which comes from the input line `line`."""
         data = marshal.dumps(tuple(entry))
         self._file.write(len(data).to_bytes(4) + data)
         if not self.count:
@@ -221,8 +220,6 @@ def _report_dry_run(count: int, existing: int) -> None:
 
 
 class Writer:
-    """Writes the parsed entries of an import file to the cluster, and counts the written keys."""
-
     def __init__(self, spool: Spool) -> None:
         self._spool = spool
         self._leases: dict[str, int] = {}
@@ -235,7 +232,6 @@ class Writer:
         """The number of keys that were skipped because their lease expired during the import."""
 
     async def run(self, client: AsyncClient) -> None:
-        """Check the limits, and then write all entries."""
         await _check_limits(client, self._spool)
         # The hint may need a partition that is unavailable, but that the import does not write to.
         with suppress(KvorumError):

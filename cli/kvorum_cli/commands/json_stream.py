@@ -113,7 +113,6 @@ class JsonStream:
                 return
 
     def value(self) -> object:
-        """Consume and return the next complete JSON value."""
         self.peek()  # the parser does not skip leading whitespace
         while True:
             try:

@@ -70,7 +70,6 @@ class Point(click.ParamType):  # type: ignore[type-arg]  # generic since click 8
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> int | datetime:
-        """Parse an integer as a revision, and anything else as a time."""
         if value.strip().lstrip("+-").isdigit():
             return REVISION.convert(value, parameter, context)
         try:
@@ -97,7 +96,6 @@ at_option = click.option(
 
 
 def optional_bytes(argument: str | None) -> bytes | None:
-    """Return the bytes that the shell passed for `argument`, or None if it was not given."""
     return None if argument is None else os.fsencode(argument)
 
 
@@ -378,7 +376,6 @@ class _JsonItems:
 
 
 def item_line(item: Item, *, keys_only: bool = False) -> str:
-    """Format an item as escaped key, tab, escaped value."""
     return escape(item.key) if keys_only else f"{escape(item.key)}\t{escape(item.value)}"
 
 

@@ -34,8 +34,6 @@ NANOSECONDS = 1_000_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The parameters of a benchmark run."""
-
     operation: str
     in_flight: int
     seconds: float
@@ -73,7 +71,6 @@ class Report:
 
     @property
     def per_second(self) -> float:
-        """Successful operations per second."""
         return self.operations / self.seconds
 
     def latencies_ms(self) -> list[tuple[str, float]]:
@@ -114,7 +111,6 @@ class Report:
 
 
 def measure(plan: Plan, settings: Settings, progress: Progress | None) -> Report:
-    """Run the benchmark `plan` against the configured cluster. Raise Stop if it cannot be run."""
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_measure(plan, settings, progress))

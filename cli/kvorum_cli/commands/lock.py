@@ -134,13 +134,11 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
 
 
 async def _holder(lock: Lock) -> str:
-    """Describe the current holder of `lock` for a message."""
     holder = await lock.holder()
     return escape(holder.value) if holder is not None and holder.value else "another client"
 
 
 def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    """Return a command's variables: the fencing token, the fences and the cluster's settings."""
     return {TOKEN_VARIABLE: str(held.token), **fence_variables(held.fence), **where.variables}
 
 

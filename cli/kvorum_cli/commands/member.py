@@ -338,10 +338,6 @@ def move(name: str, address: str) -> None:
 
 
 async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Member:
-    """Return the member called `name`. Raise Stop with the closest names if there is none.
-
-    With `expected`, also accept a node that has not joined yet.
-    """
     membership = await client.membership()
     present = {node.name: node for node in membership.members}
     if name in present:
@@ -508,7 +504,6 @@ class ProgressLine:
         self._shown = text
 
     def end(self, text: str) -> None:
-        """Erase the progress line and print the final `text`, unless the output is JSON."""
         if self._shown and sys.stderr.isatty():
             sys.stderr.write("\r\x1b[K")
         if text and not settings().json:

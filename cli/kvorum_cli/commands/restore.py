@@ -36,7 +36,6 @@ from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
 USAGE_CODE = 2
-"""The exit code of ``kvorum-server restore`` for invalid arguments."""
 REFUSED_CODE = 1
 """The exit code of ``kvorum-server restore`` when it cannot restore the backup."""
 SERVER_PREFIX = "kvorum-server: "
@@ -70,7 +69,6 @@ class Restored:
     """The result of a restore. `revisions` maps each group to its revision."""
 
     names: tuple[str, ...]
-    """The names of the restored nodes."""
     cluster_id: str
     items: int
     revisions: dict[int, int]
@@ -162,13 +160,11 @@ def restore_here(
 
 
 def check_empty(data: Path) -> None:
-    """Raise Stop if the directory `data` has any entry."""
     if data.exists() and any(data.iterdir()):
         raise Stop(Exit.REFUSED, f"{data} is not empty; choose another --data")
 
 
 def _header(options: Options) -> BackupHeader:
-    """Read and validate the backup header. Raise Stop if it is invalid."""
     file = options.file
     stream = options.stream
     try:

@@ -91,7 +91,6 @@ def _show_key(key: str) -> None:
 
 
 def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
-    """Return the output of ``kvorum ring``: a summary line, a node table and a partition table."""
     has_zones = any(node.zone for node in view.nodes)
     has_weights = any(node.weight != 1 for node in view.nodes)
     columns = list(NODE_COLUMNS)

@@ -22,7 +22,6 @@ from kvorum_cli.views.output import write_json, write_line
 from kvorum_cli.views.table import console, print_renderables, table_of
 
 SHOWN_ID_LENGTH = 12
-"""The number of leading characters of a transaction ID that ``kvorum transactions list`` shows."""
 
 
 @click.group(cls=CommandGroup)

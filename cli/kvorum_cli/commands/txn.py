@@ -48,7 +48,8 @@ from kvorum_proto.user_files import decode_text
 TEXT_BYTES_MAX = 8 << 20
 """The maximum size of the input of ``kvorum txn``.
 
-A value of the default ``value_bytes_max`` fits, even if every byte is a four-character escape.
+A value of the server's default ``value_bytes_max`` fits, even if every byte is a four-character
+escape.
 """
 
 

@@ -81,14 +81,11 @@ class Word:
 
     @property
     def data(self) -> bytes:
-        """The word as a key or value."""
         return self.text.encode(errors="surrogateescape")
 
 
 @dataclass(slots=True)
 class Statement:
-    """One input line: its number, and the words that are not parsed yet."""
-
     line: int
     words: list[Word]
     warn: Warn
@@ -127,7 +124,6 @@ class Statement:
         return ttl
 
     def end(self) -> None:
-        """Raise a syntax error if any words remain."""
         if self.words:
             raise self.error(
                 f"the word {self.words[0].text!r} is not expected after the end of the statement; "
@@ -143,7 +139,6 @@ class _Draft:
     heading: str = ""
     """The heading of the current section, or "" before the first one."""
     seen: list[str] = field(default_factory=list)
-    """The headings that have appeared so far."""
     when: list[Compare] = field(default_factory=list)
     then: list[Operation] = field(default_factory=list)
     otherwise: list[Operation] = field(default_factory=list)

@@ -156,14 +156,12 @@ def _retry_options(event: Event, watch: Watch, *, present: bool, is_initial: boo
 
 
 def event_line(event: Event, *, previous: bool) -> str:
-    """Format an event as one line of text or JSON."""
     if settings().json:
         return json.dumps(json_event(event, previous=previous), ensure_ascii=False)
     return text_event(event, previous=previous)
 
 
 def text_event(event: Event, *, previous: bool) -> str:
-    """Format an event as tab-separated fields, omitting trailing empty ones."""
     cells = [str(event.revision), event.kind, escape(event.key), escape(event.value)]
     if previous and event.previous is not None:
         cells.append(escape(event.previous.value))
@@ -171,7 +169,6 @@ def text_event(event: Event, *, previous: bool) -> str:
 
 
 def json_event(event: Event, *, previous: bool) -> dict[str, object]:
-    """Return the JSON form of an event: the new item, or only the key after a delete."""
     fields: dict[str, object] = {"kind": event.kind, "revision": event.revision}
     fields |= json_field("key", event.key) if event.item is None else json_item(event.item)
     if previous:

@@ -24,8 +24,6 @@ T = TypeVar("T")
 
 
 class ClusterEndpoints:
-    """The configured endpoints, and the member addresses that the cluster last reported."""
-
     def __init__(self, chosen: Settings) -> None:
         self._chosen = chosen
         self._typed = [endpoint.strip() for endpoint in chosen.endpoints_or_default.split(",")]
@@ -38,7 +36,6 @@ class ClusterEndpoints:
 
     @property
     def endpoints(self) -> str:
-        """The configured endpoints, followed by the discovered ones."""
         return ",".join([self._chosen.endpoints_or_default, *self.learned])
 
     @property
@@ -47,7 +44,6 @@ class ClusterEndpoints:
         return {**self._chosen.variables, ENDPOINTS_VARIABLE: self.endpoints}
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Replace the members' addresses with `addresses`."""
         members = dict.fromkeys(addresses)
         self._is_direct |= not set(map(_plain, self._typed)).isdisjoint(map(_plain, members))
         # Behind a proxy, the node may run on another machine. Its loopback address would then lead

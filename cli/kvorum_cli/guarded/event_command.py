@@ -131,7 +131,6 @@ class EventCommand:
         _send_to(descendants, signal.SIGCONT)
 
     def _processes(self) -> set[int]:
-        """Return the PIDs of the running command and its descendants."""
         process = self._process
         assert process is not None, "it was started"
         shell = [process.pid] if process.returncode is None else []

@@ -81,8 +81,6 @@ class Schedule(NamedTuple):
 
 
 class Held(Protocol):
-    """The properties that the SDK's `Lock`, `Leadership` and `Job` classes have in common."""
-
     @property
     def lost(self) -> asyncio.Event:
         """Set when the hold is lost."""

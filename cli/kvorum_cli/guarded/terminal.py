@@ -24,8 +24,6 @@ WANTS_TERMINAL = available_signals("SIGTTIN", "SIGTTOU")
 
 
 class Terminal:
-    """The controlling terminal of this process."""
-
     def __init__(self) -> None:
         try:
             self._file: int | None = os.open(os.ctermid(), os.O_RDWR | os.O_NOCTTY)
@@ -53,7 +51,6 @@ class Terminal:
             return False
 
     def lend_if_interactive(self, group: int) -> None:
-        """Move `group` to the foreground if all three standard streams are terminals."""
         if all(map(os.isatty, STANDARD_STREAMS)):
             self.lend(group)
 

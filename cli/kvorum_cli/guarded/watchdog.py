@@ -28,7 +28,6 @@ OVERDUE = 3
 DEADLINE = struct.Struct("d")
 """A deadline on the pipe: a time of :func:`now`."""
 DEADLINES_MAX = 512
-"""The maximum number of deadlines in one read from the pipe."""
 MARKER_VARIABLE = "_KVORUM_COMMAND"
 """An inherited environment variable that identifies the command's descendants, even orphans.
 

@@ -38,13 +38,11 @@ __all__ = [
 
 
 async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
-    """Return `Timeline.readable_point` for the keys with `prefix`."""
     timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
     return await timeline.readable_point(point)
 
 
 def records_ttls(client: AsyncClient) -> bool:
-    """Return whether the cluster records the TTLs of removed keys, which a revert can restore."""
     return removed_ttls.records_ttls(client._caller)
 
 

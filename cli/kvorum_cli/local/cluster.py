@@ -72,8 +72,6 @@ class ManifestNode:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The nodes and options of a local cluster, as stored in its ``cluster.json`` file."""
-
     nodes: tuple[ManifestNode, ...]
     partitions: int = 1
     replicas: int = NODES_DEFAULT
@@ -83,7 +81,7 @@ class Manifest:
     dns: bool = False
     """Whether the nodes serve DNS. ``kvorum up --dns`` enables this for all later runs too."""
     tls: bool = False
-    """Whether the nodes use TLS. A later ``up`` can change it."""
+    """Whether the nodes use TLS. A later ``kvorum up`` can change it."""
     lost: tuple[ManifestNode, ...] = ()
     """Former members of the cluster, which must never be restarted.
 
@@ -206,8 +204,6 @@ class ClusterOptions:
 
 
 class LocalCluster:
-    """A cluster that ``kvorum up`` runs on this machine, with all its files in one directory."""
-
     def __init__(self, directory: Path, manifest: Manifest) -> None:
         assert manifest.nodes, "a cluster has nodes"
         self.directory = directory
@@ -245,7 +241,6 @@ class LocalCluster:
 
     @classmethod
     def find(cls, directory: Path) -> LocalCluster:
-        """Return the existing cluster in `directory`. Raise Stop if there is none."""
         manifest = load_manifest(directory)
         if manifest is None:
             raise Stop(
@@ -278,7 +273,6 @@ class LocalCluster:
         return self.directory.absolute() / "client.env"
 
     def record(self) -> None:
-        """Write ``cluster.json`` for a new cluster. Raise OSError on failure."""
         self._save()
 
     def running(self) -> list[ManifestNode]:
@@ -504,7 +498,6 @@ class LocalCluster:
         ]
 
     def _identifying_arguments(self, node: ManifestNode) -> tuple[str, ...]:
-        """Return the ``--data`` and ``--listen`` arguments that identify the process of `node`."""
         data = str((self.directory / node.name).absolute())
         return "--data", data, "--listen", node.address
 
@@ -584,7 +577,7 @@ def _replace(path: Path, content: str) -> None:
 
 
 def lock_directory(directory: Path) -> ExitStack:
-    """Create and lock `directory`, waiting for other ``up`` or ``down`` commands.
+    """Create and lock `directory`, waiting for other ``kvorum up`` or ``kvorum down`` commands.
 
     Closing the returned stack releases the lock. Raise Stop on failure.
     """
@@ -638,7 +631,6 @@ def command_lines() -> dict[int, str]:
 
 
 def require_server() -> None:
-    """Raise Stop if the server extra is not installed."""
     require_unix("running nodes")
     if problem := installation_problem():
         raise Stop(Exit.REFUSED, problem)

@@ -29,12 +29,10 @@ RENEWED_BEFORE = timedelta(days=30)
 
 
 def files_of_node(cluster: Path, name: str) -> Files:
-    """Return the TLS files of the node `name` in the directory `cluster`."""
     return Files(cluster.absolute() / DIRECTORY, name)
 
 
 def files_of_user(cluster: Path) -> Files:
-    """Return the certificate and key paths for the current OS user in the directory `cluster`."""
     return Files(cluster.absolute() / DIRECTORY, user_name())
 
 

@@ -64,8 +64,6 @@ STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGHUP")
 
 
 class StatusPoller:
-    """Polls the status of the nodes of a local cluster."""
-
     def __init__(self, cluster: LocalCluster, client: AsyncClient) -> None:
         self._cluster = cluster
         self._client = client
@@ -228,7 +226,6 @@ async def run_in_foreground(
 
 @contextmanager
 def _stop_signal() -> Iterator[asyncio.Event]:
-    """Provide an event that is set by a termination signal."""
     event = asyncio.Event()
     with handling_signals(STOP_SIGNALS, lambda _: event.set()):
         yield event
@@ -364,7 +361,6 @@ def program() -> str:
 
 
 def try_line(endpoints: str) -> str:
-    """Return an example shell command that writes and reads a key, for ``kvorum up`` to print."""
     variable = "" if endpoints == DEFAULT_ENDPOINTS else f"export KVORUM_ENDPOINTS={endpoints}; "
     return f"{variable}{program()} put greeting hello && {program()} get greeting"
 

@@ -1,4 +1,4 @@
-"""A `Store` that uses etcd's v3 API, which both etcd and kvorum serve."""
+"""A `mirror.store.Store` that uses etcd's v3 API, which both etcd and kvorum serve."""
 
 import asyncio
 import math

@@ -1,4 +1,4 @@
-"""A `Store` that uses kvorum's client library, and so supports several partitions."""
+"""A `mirror.store.Store` that uses kvorum's client library, and so supports several partitions."""
 
 import asyncio
 import time

@@ -93,7 +93,6 @@ class Marker(NamedTuple):
 
 
 def digest(data: bytes) -> str:
-    """Return a short hexadecimal hash of `data`."""
     return hashlib.blake2b(data, digest_size=8).hexdigest()
 
 
@@ -170,7 +169,6 @@ class Markers:
         self.is_claimed = True
 
     def record_checked(self, revisions: Revisions) -> None:
-        """Record that there are no conflicts up to `revisions`."""
         for partition, revision in revisions.items():
             self._advance(partition, revision)
 

@@ -52,7 +52,6 @@ class Lag:
         self._pending: deque[tuple[float, Revisions]] = deque(maxlen=SAMPLES_MAX)
 
     def sample(self, now: float, revisions: Revisions) -> None:
-        """Record that the source had reached `revisions` at the time `now`."""
         self._pending.append((now, revisions))
 
     def measure(self, now: float, position: Revisions) -> tuple[int, float]:
@@ -92,12 +91,10 @@ class Display:
         sys.stdout.flush()
 
     def end_line(self) -> None:
-        """On a terminal, keep the current progress line and move to the next line."""
         if self._is_terminal and self._line:
             print(flush=True)
             self._line = ""
 
     def note(self, line: str) -> None:
-        """Print a message to standard error, below the progress line."""
         self.end_line()
         write_note(line)

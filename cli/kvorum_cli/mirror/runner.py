@@ -80,7 +80,6 @@ class Runner:
         self._session: Session | None = None
 
     async def run(self, *, overwrite: bool) -> None:
-        """Run the mirror. Raise Stop if it fails or is interrupted."""
         progress = self._mirror.progress
         display = self._mirror.display
         attempts = asyncio.create_task(self._run_attempts(overwrite))

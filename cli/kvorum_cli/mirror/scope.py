@@ -23,7 +23,6 @@ class Scope:
         return key.startswith(self.prefix) and not key.startswith((MARKER_PREFIX, *self.excluded))
 
     async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
-        """Yield the entries of `store` at `revisions` that are in this scope, in key order."""
         async with aclosing(store.scan(self.prefix, revisions)) as entries:
             async for entry in entries:
                 if entry.key in self:
@@ -82,5 +81,4 @@ def copied_lease(lease: int) -> int:
 
 
 def quoted(key: bytes) -> str:
-    """Return `key` in quotes for a message, with unprintable bytes escaped."""
     return f"'{escape(key)}'"

@@ -26,12 +26,10 @@ class Side:
 
     @property
     def login_options(self) -> str:
-        """This side's login options, for messages."""
         return f"--{self.name}-user and --{self.name}-password-file"
 
     @property
     def tls_options(self) -> str:
-        """This side's TLS options, for messages."""
         return f"--{self.name}-tls-ca, --{self.name}-tls-certificate and --{self.name}-tls-key"
 
 

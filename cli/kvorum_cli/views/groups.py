@@ -43,7 +43,6 @@ def _authority(group: GroupStatus) -> tuple[int, bool, int]:
 
 
 def names_of(statuses: Sequence[NodeStatus]) -> dict[int, str]:
-    """Return the names of all known nodes, keyed by identity."""
     return {
         member.identity: member.name
         for status in statuses

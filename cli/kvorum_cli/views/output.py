@@ -20,7 +20,6 @@ from typing import BinaryIO, TextIO
 from kvorum import Item
 
 SHOWN_BYTES_MAX = 1024
-"""The maximum number of bytes of a binary value to show on a terminal."""
 _ESCAPES = {"\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
@@ -119,7 +118,6 @@ def key_count(count: int) -> str:
 
 
 def write_json(value: object) -> None:
-    """Write `value` to standard output as one line of JSON."""
     sys.stdout.write(json.dumps(value, ensure_ascii=False) + "\n")
 
 
@@ -135,7 +133,6 @@ def write_all(file: BinaryIO, data: bytes) -> None:
 
 
 def write_note(line: str) -> None:
-    """Write one line to standard error, prefixed with the program name."""
     write_stderr(f"kvorum: {line}\n")
 
 

@@ -47,7 +47,6 @@ RULE = ("#e1e4ea", "#2d343f")
 
 
 def draw(view: RingView) -> str:
-    """Return an SVG picture of the partitions and the nodes that store them."""
     height = max(2 * CENTRE, NODES_TOP + len(view.nodes) * NODE_STEP + MARGIN)
     classes = {node.name: f"n{number}" for number, node in enumerate(view.nodes)}
     size = f'width="{WIDTH}" height="{height:.0f}" viewBox="0 0 {WIDTH} {height:.0f}"'

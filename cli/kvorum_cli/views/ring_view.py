@@ -50,8 +50,6 @@ class NodeShare:
 
 @dataclass(frozen=True, slots=True)
 class RingView:
-    """All partitions, and the share of each node."""
-
     partitions: tuple[PartitionView, ...]
     nodes: tuple[NodeShare, ...]
 

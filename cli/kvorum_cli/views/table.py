@@ -68,7 +68,6 @@ class NodeView:
 
     @property
     def groups(self) -> tuple[GroupStatus, ...]:
-        """The node's groups, without the catalog."""
         if self.status is None:
             return ()
         return tuple(group for group in self.status.groups if group.group != CATALOG_GROUP)
@@ -211,7 +210,6 @@ def member_views(membership: Membership, status: ClusterStatus) -> list[MemberVi
 
 
 def member_table(views: Iterable[MemberView]) -> Table:
-    """Return the table of members. With several partitions, it also shows their placement."""
     views = list(views)
     is_spread = any(view.partitions is not None for view in views)
     spread = ("ZONE", ">WEIGHT", ">PARTITIONS") if is_spread else ()
