@@ -559,7 +559,6 @@ class BlockingIterator(Iterator[T]):
             del self._pending["page"]
 
     def close(self) -> None:
-        """Stop the iteration early."""
         self._items = iter(())
         self._original = None
         self._cancel_fetch()

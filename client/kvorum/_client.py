@@ -65,8 +65,6 @@ SECURITY_VARIABLES = (
 
 @dataclass(frozen=True, slots=True)
 class _ClusterAddress:
-    """Where a client finds its cluster, and how it verifies the nodes."""
-
     endpoints: tuple[Endpoint, ...]
     cluster_id: bytes = b""
     tls: Tls | None = None

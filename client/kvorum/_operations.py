@@ -25,7 +25,6 @@ RESERVED = b"\x00"
 FIRST_KEY = b"\x01"
 """The lowest possible user key."""
 TO_THE_END = b"\x00"
-"""The `range_end` that means the end of the key space."""
 
 DELAY_SECONDS_MAX = 3653 * 86_400
 """Ten years. A longer delay is probably a Unix time."""
@@ -111,7 +110,6 @@ def as_int64(value: int, name: str) -> int:
 
 
 def as_whole(value: int, name: str, maximum: int = INT64_MAX) -> int:
-    """Return `value` after checking that it is an integer from 0 to `maximum`."""
     if as_int64(value, name) < 0 or value > maximum:
         raise InvalidRequest(f"{name} is {value}; it must be from 0 to {maximum}")
     return value

@@ -10,7 +10,6 @@ from typing import Any
 
 
 def accept_older_pickles(kind: Any) -> None:
-    """If `kind` is a dataclass with slots, make unpickling set missing fields to their defaults."""
     if is_dataclass(kind) and "__slots__" in vars(kind):
         setattr(kind, "__setstate__", _set_fields)  # noqa: B010 - mypy rejects the assignment
 

@@ -89,7 +89,6 @@ _REDIRECT = pytest.StashKey[_Redirect]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the `kvorum_redirect` setting."""
     parser.addini(
         "kvorum_redirect",
         "connect every kvorum client without explicit endpoints to a test node",
@@ -106,7 +105,6 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the `kvorum_cluster` marker, and start the redirect if that is still necessary."""
     _start_redirect(config)  # if `conftest.py` loads this plugin, the hook above does not run
     config.addinivalue_line(
         "markers",

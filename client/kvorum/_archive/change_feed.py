@@ -126,7 +126,6 @@ class ChangeFeed:
         )
 
     async def add_digests(self, groups: Sequence[SegmentGroup]) -> None:
-        """Set the `change_digest` of each partition."""
         for bounds, digest in zip(groups, await self._digests(groups), strict=True):
             bounds.change_digest = digest
 

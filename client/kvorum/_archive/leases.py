@@ -71,7 +71,7 @@ WHERE part = :part AND deadline - ttl_ms <= :renewed_at AND NOT is_ending
 AND id IN (SELECT id FROM used WHERE part = :part)
 """
 
-# The leases of `grant_lease`, which exist in all partitions.
+# The leases of `AsyncClient.grant_lease`, which exist in all partitions.
 CREATE_GRANTED = """
 CREATE TABLE granted AS SELECT id, ttl_ms, owner FROM used JOIN leases USING (part, id)
 WHERE NOT is_private AND NOT is_ending AND id < ? GROUP BY id

@@ -93,7 +93,6 @@ def open_archives(location: str) -> list[Archive]:
 
 
 def archived_clusters(store: Store, names: Iterable[str]) -> list[str]:
-    """Return the folders among `names` that hold the archive of a cluster."""
     return [name for name in names if CLUSTER.fullmatch(name) and "segments" in store.names(name)]
 
 
@@ -263,7 +262,6 @@ def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
 
 
 def only_archive(location: str) -> Archive:
-    """Return the archive at `location`, which must select one cluster."""
     archives = open_archives(location)
     # The requested time cannot select the cluster: a test cluster may cover a time at which the
     # production cluster has a gap, and the newest cluster may be an empty one that started after

@@ -53,7 +53,6 @@ class Archive:
         return self.store.exists(f"{self.cluster}/{name}")
 
     def numbers(self) -> list[int]:
-        """List the stored segments in order."""
         names = self.store.objects(f"{self.cluster}/segments")
         return sorted(int(name[:-4]) for name in names if re.fullmatch(r"[0-9]{12}\.kvs", name))
 
@@ -100,7 +99,6 @@ class Archive:
         )
 
     def first_readable(self, numbers: Iterable[int]) -> ArchiveSegment | None:
-        """Return the first undamaged segment among `numbers`."""
         for number in numbers:
             with suppress(Damaged):
                 return self.segment(number)
@@ -127,7 +125,6 @@ class Archive:
             previous = segment
 
     def check_link(self, previous: ArchiveSegment, segment: ArchiveSegment) -> None:
-        """Verify that `segment` continues `previous`."""
         if segment.header.previous != previous.checksum:
             name = f"{self.location}/{segment_name(segment.header.number)}"
             raise Damaged(f"{name} does not continue the preceding segment; two archives are mixed")
@@ -203,7 +200,6 @@ def revision_max(header: SegmentHeader) -> int:
 
 
 def segment_name(number: int) -> str:
-    """Return the name of a segment within the cluster's folder."""
     return f"segments/{number:012}.kvs"
 
 

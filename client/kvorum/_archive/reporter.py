@@ -1,4 +1,4 @@
-"""Send an archiver's progress and findings to the cluster, for `doctor` and the metrics."""
+"""Send an archiver's progress and findings to the cluster, for `kvorum doctor` and the metrics."""
 
 import os
 import time

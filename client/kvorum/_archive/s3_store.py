@@ -41,8 +41,6 @@ obstore panics on other values.
 
 
 class S3Store:
-    """A `Store` at the URL `location`."""
-
     def __init__(self, location: str) -> None:
         _check_variables()
         self.location = location

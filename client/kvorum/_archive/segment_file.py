@@ -23,7 +23,6 @@ class SegmentWriter(BlockWriter):
         self._block(BlockKind.HEADER, 0, header.SerializeToString())
 
     def page(self, group: int, page: ChangePage) -> None:
-        """Append the next changes of `group`."""
         self._block(BlockKind.CHANGES, group, page.SerializeToString())
 
     def finish(self) -> bytes:

@@ -27,8 +27,6 @@ class StoreFailed(ArchiveIOError):
 
 
 class StoreFull(StoreFailed):
-    """The store has no free space."""
-
     def __init__(self, location: str) -> None:
         super().__init__(location, "it is full; add space or shorten --keep")
 

@@ -42,7 +42,6 @@ def check_store(store: Store) -> None:
 
 
 def is_base_due(last: SegmentHeader, now_us: int, keep_us: int) -> bool:
-    """Return whether the base of the segment `last` should be replaced."""
     is_idle = list(last.base.revisions) == [bounds.through for bounds in last.groups]
     age_us_max = min(IDLE_BASE_US if is_idle else DAY_US, keep_us)
     is_old = abs(now_us - last.base.time_us) >= age_us_max  # the clock may have been set back

@@ -25,7 +25,6 @@ The alert rule KvorumArchiveGap uses the same age.
 
 
 async def record_archive(caller: Caller, report: RecordArchive) -> None:
-    """Store `report` in the catalog."""
     await caller.table("record_archive", None)  # connects, which reveals the feature level
     if caller.dispatcher.directory.level < ARCHIVE_REPORTS_LEVEL:
         # A node of release 0.5 rejects a command with the other fields.
@@ -54,7 +53,6 @@ def archives_of(cluster: ClusterStatus) -> tuple[ArchiveStatus, ...]:
 
 
 def archive_problems(cluster: ClusterStatus) -> Iterator[Problem]:
-    """Yield the lag, the damage and the gap of each archive."""
     now = max((node.wall_time for node in cluster.nodes), default=0.0)
     for archive in archives_of(cluster):
         yield from _problems(archive, now)

@@ -457,7 +457,6 @@ class _Backup:
 
     @contextlib.contextmanager
     def _translate_errors(self, endpoint: str) -> Iterator[None]:
-        """Convert failures of the backup stream from `endpoint` to `KvorumError` exceptions."""
         try:
             yield
         except StreamBroken as broken:

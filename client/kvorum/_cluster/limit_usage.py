@@ -29,7 +29,6 @@ def fullest(cluster: ClusterStatus) -> tuple[LimitUsage, ...]:
 
 
 def limit_problems(cluster: ClusterStatus) -> Iterator[Problem]:
-    """Yield a problem for each limit that is reached or nearly reached."""
     of_partitions = [usage for usage in fullest(cluster) if usage.group]
     of_nodes = [usage for node in cluster.nodes for usage in node.limits if usage.group is None]
     for usage in (*of_partitions, *of_nodes):

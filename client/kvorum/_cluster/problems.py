@@ -143,7 +143,6 @@ def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
 
 
 def groups_without_quorum(cluster: ClusterStatus) -> set[int]:
-    """Return the groups in which too few voters respond for a quorum."""
     return {
         group
         for group, state, leader in _voters(cluster)

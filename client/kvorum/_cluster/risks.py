@@ -26,7 +26,8 @@ Slow fsyncs can cause leader changes.
 """
 CLOCK_SKEW_SECONDS_MAX = 5.0
 UNDO_PART_MIN = 0.5
-"""The shortest reach of undo that does not cause a warning, as a fraction of `undo_age_ms`."""
+"""The shortest reach of undo that does not cause a warning, as a fraction of the server option
+`undo_age_ms`."""
 BACKUP_DAYS_MAX = 7
 DAY_SECONDS = 86_400
 
@@ -237,7 +238,6 @@ def _undo_bytes_needed(group: GroupStatus) -> int:
 
 
 def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
-    """Yield a warning if any partition has never been backed up, or not recently."""
     if archives_of(cluster):
         return  # `problems_of` reports an outdated archive
     saved: dict[int, float] = {}

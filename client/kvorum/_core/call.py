@@ -101,7 +101,7 @@ class Call:
     ) -> None:
         self.route = route
         self.arm = decoder.arm
-        """The field of the `Result` oneof that a successful response has."""
+        """The field of the `wire.Result` oneof that a successful response has."""
         self.request = decoder.request or decoder.arm
         """The name of the request in messages."""
         self.decode = decoder.decode
@@ -111,7 +111,6 @@ class Call:
         self.timeout = timeout
         self.carriers: tuple[Link, ...] = ()
         self.sent_at = 0.0
-        """When the latest attempt was sent."""
         self.queued = False
         """Whether the call is in a queue of its route."""
         self.attempts = 0
@@ -120,7 +119,6 @@ class Call:
         """The error to report at the deadline. It is cleared when the call is sent again."""
 
     def drop_carrier(self, link: Link) -> None:
-        """Record that no response is expected on `link` any more."""
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
@@ -130,7 +128,6 @@ class Call:
         return settled
 
     def drop_promise(self) -> None:
-        """Replace the promise with a completed one that refers to nothing."""
         self.promise = Outcome()
         self.promise.set_result(None)
 
@@ -313,7 +310,6 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
 
 
 def response_lost(call: Request, reason: str) -> KvorumError:
-    """Return the error for a write that was sent and whose response will never arrive."""
     return UnknownOutcome(
         f"{call.request} was sent but its response was lost ({reason}); "
         "it may or may not be applied"

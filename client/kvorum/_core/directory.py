@@ -116,7 +116,6 @@ class Directory:
         self.names.reset()
 
     def end_dead_streams(self, now: float) -> None:
-        """Make the I/O layer close each link that has been unresponsive for too long."""
         for link in self._links.values():
             link.unwanted |= link.is_dead(now)
 
@@ -194,7 +193,6 @@ class Directory:
         return tuple(self._links)
 
     def endpoints(self) -> list[str]:
-        """Return the addresses that were configured or resolved through DNS."""
         return [
             address
             for address in self._links
@@ -219,7 +217,6 @@ class Directory:
         return all(link.state is LinkState.FOREIGN for link in self._links.values())
 
     def describe(self) -> str:
-        """Describe all endpoints in one line, grouping those in the same state."""
         by_condition: dict[str, list[str]] = {}
         for link in self._links.values():
             by_condition.setdefault(link.condition(), []).append(link.address)

@@ -121,7 +121,6 @@ class Dispatcher:
         return route
 
     def addresses(self) -> tuple[str, ...]:
-        """Return all known endpoints, both configured and discovered."""
         return self.directory.addresses()
 
     def leader_of(self, group: int) -> str:
@@ -166,7 +165,6 @@ class Dispatcher:
         return max(due, min(deadline, due + self.directory.overload_delay(due)))
 
     def describe(self) -> str:
-        """Describe the state of each endpoint in one line, for error messages."""
         return self.directory.describe()
 
     # --- Calls ---
@@ -186,14 +184,12 @@ class Dispatcher:
         call.route.enqueue(call)
 
     def allow_request_bytes(self, size: int) -> None:
-        """Raise the limit on the size of a request to `size`, at most `REQUEST_BYTES_CEILING`."""
         self.request_bytes_max = min(max(self.request_bytes_max, size), REQUEST_BYTES_CEILING)
 
     def give_up(self, call: Request) -> None:
         self.pending.give_up(call)
 
     def abandon(self, error: KvorumError) -> None:
-        """Record that the client is closed, and fail its calls as `PendingCalls.fail_all` does."""
         self._is_closed = True
         self.pending.fail_all(error)
 
@@ -619,7 +615,6 @@ class Dispatcher:
             )
 
     def _drop_target(self, link: Link, now: float) -> None:
-        """Remove `link` from all routes. Those that targeted it search for another node."""
         for route in self._routes.values():
             route.rejections.pop(link, None)
             if route.target is link:

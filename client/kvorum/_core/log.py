@@ -8,8 +8,6 @@ from typing import Protocol
 
 
 class Log(Protocol):
-    """The methods of `logging.Logger` that the client uses."""
-
     def debug(self, message: str, /, *arguments: object) -> None: ...
 
     def info(self, message: str, /, *arguments: object) -> None: ...
@@ -18,8 +16,6 @@ class Log(Protocol):
 
 
 class SilentLog:
-    """A logger that discards all messages."""
-
     def debug(self, message: str, /, *arguments: object) -> None:
         """Do nothing."""
 

@@ -217,8 +217,6 @@ class Namespace:
 
 
 class NamespacedTable(RoutingTable):
-    """A routing table that adds the namespace's prefix before each lookup."""
-
     __slots__ = ("_namespace",)
 
     def __init__(self, namespace: Namespace, table: PartitionTable) -> None:

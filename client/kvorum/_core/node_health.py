@@ -50,7 +50,6 @@ class NodeHealth:
         self.eject(now)
 
     def restore(self, now: float) -> None:
-        """End the ejection, because the node has responded."""
         if not self.is_good:
             self.is_good = True
             self._until = 0.0

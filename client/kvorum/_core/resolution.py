@@ -26,8 +26,6 @@ ZERO_WEIGHT = 0.01
 
 
 class _NameState:
-    """The cached DNS records of one name, and the state of its lookups."""
-
     __slots__ = ("due_at", "error_text", "failures", "is_in_flight", "records", "started_at")
 
     def __init__(self) -> None:
@@ -39,8 +37,6 @@ class _NameState:
 
 
 class Resolution:
-    """The cached records and the lookup schedule for the DNS names among a client's endpoints."""
-
     def __init__(self, names: Iterable[DnsName], jitter: Callable[[], float]) -> None:
         self._names = {name: _NameState() for name in names}
         self._jitter = jitter
@@ -59,7 +55,6 @@ class Resolution:
         return due
 
     def reset(self) -> None:
-        """Discard the DNS lookups in flight, and schedule every name to be resolved again."""
         for known in self._names.values():
             known.is_in_flight = False
             known.due_at = float("-inf")

@@ -189,7 +189,7 @@ def _group_members(
         settled = placement.version == 0  # unchanged since the bootstrap
     else:
         settled = set(report.voters) == voters and set(report.learners) == learners
-    if placement.replicas:  # 0 unless `set_replicas` was called
+    if placement.replicas:  # 0 unless `AsyncClient.set_replicas` was called
         settled = settled and min(placement.replicas, eligible) <= len(voters) <= placement.replicas
     return GroupMembers(
         placement.group,

@@ -14,8 +14,6 @@ from kvorum_proto.command_pb2 import Error
 
 
 class RetryQueue:
-    """A heap of rejected calls, ordered by the time of their retry."""
-
     def __init__(self, jitter: Callable[[], float]) -> None:
         self._jitter = jitter
         self._calls: list[tuple[float, int, Request]] = []
@@ -23,7 +21,6 @@ class RetryQueue:
         """Breaks ties in the heap, because calls cannot be compared."""
 
     def add(self, call: Request, error: Error, now: float) -> None:
-        """Schedule a retry for a rejected call, unless the call has already completed."""
         if call.promise.done():
             return
         call.rejection = error
@@ -38,7 +35,6 @@ class RetryQueue:
         return self._calls[0][0] if self._calls else float("inf")
 
     def due(self, now: float) -> Iterator[Request]:
-        """Remove the calls whose retry is due, and yield those that have not completed."""
         while self._calls and self._calls[0][0] <= now:
             call = heapq.heappop(self._calls)[2]
             if not call.promise.done():

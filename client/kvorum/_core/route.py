@@ -8,7 +8,7 @@ outage.
 
 A group's writes share a route with the reads that need the leader. Stale reads, and linearizable
 reads that a follower may serve, have a separate route, on which any replica is trusted. With load
-balancing (see `balancing`), that route uses all healthy replicas instead of a single target. If no
+balancing (`balancing.py`), that route uses all healthy replicas instead of a single target. If no
 replica is healthy, it falls back to trying one target at a time.
 """
 
@@ -131,7 +131,6 @@ class Route:
         self.log_time_received_at = NEVER
 
     def search(self, at: float) -> None:
-        """Drop the target, and search for a new one from the time `at`."""
         self.target = None
         self.trusted = False
         self.log_time_received_at = NEVER
@@ -164,7 +163,6 @@ class Route:
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
-        """Store `log_time` for `log_time_at`, if `link` is the target."""
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now
 
@@ -177,19 +175,16 @@ class Route:
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None
 
     def requeue(self, calls: list[Request]) -> None:
-        """Put `calls` back at the front of their queues, keeping their order."""
         for call in reversed(calls):
             if not call.queued:
                 call.queued = True
                 self._queue_of(call).appendleft(call)
 
     def silent(self, now: float, wait_timeout: float) -> bool:
-        """Return whether the target has sent no response for `wait_timeout` seconds."""
         return now - max(self.targeted_at, self.responded_at) > wait_timeout
 
 
 def requeue(calls: list[Request]) -> None:
-    """Put `calls` back at the front of their routes' queues."""
     routes: dict[Route, list[Request]] = {}
     for call in calls:
         routes.setdefault(call.route, []).append(call)

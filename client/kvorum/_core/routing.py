@@ -2,7 +2,8 @@
 
 Each key is hashed to a 64-bit number, its token (see `kvorum_proto.wire.tokens`). The nodes send
 the client a partition table, which maps ranges of tokens to groups. That mapping never changes, so
-the table never becomes stale. Only the nodes that store a group change, which `directory` tracks.
+the table never becomes stale. Only the nodes that store a group change, which `directory.py`
+tracks.
 """
 
 from bisect import bisect_right
@@ -13,7 +14,6 @@ from kvorum_proto.kv_pb2 import PartitionTable
 from kvorum_proto.wire.tokens import TOKENS, TokenRange, tag_of, token_of
 
 CATALOG_GROUP = 0
-"""The group that stores members and settings. It has no keys."""
 
 
 def share_a_tag(start: bytes, range_end: bytes) -> bool:
@@ -110,7 +110,6 @@ class RoutingTable:
         return self._groups[self._groups.index(group)]
 
     def tokens_of(self, group: int) -> TokenRange:
-        """Return the first and last token of the partition of `group`."""
         position = self._groups.index(group)
         ends = [*self._firsts[1:], TOKENS]
         return TokenRange(self._firsts[position], ends[position] - 1)

@@ -14,8 +14,6 @@ In all methods, `now` is a monotonic time in seconds.
 
 
 class ClientSession:
-    """A client's session with one group."""
-
     __slots__ = (
         "_idle",
         "_low",
@@ -67,7 +65,6 @@ class ClientSession:
         return not self.expired and now - self.used_at < self._idle / 2
 
     def has_capacity(self) -> bool:
-        """Return whether the session's limit of unacknowledged commands allows another command."""
         # The first test is a shortcut that usually avoids computing `acknowledged_below`.
         return self._next - self._low < self._window or (
             self._next - self.acknowledged_below < self._window

@@ -83,8 +83,6 @@ class Reader:
 
 
 class Feed:
-    """The part of a watch that receives the events of one group."""
-
     __slots__ = (
         "carrier",
         "create",
@@ -236,7 +234,6 @@ class NodeFeeds:
             feed.advance(notification.revision)
 
     def record_progress(self, notification: WatchProgress) -> None:
-        """Store `notification`, and wake the tasks that wait for one."""
         last = self.progress.get(notification.group)
         if last is not None and notification.revision < last.revision:
             # The reported revision can decrease after a new watch has started at an old revision.

@@ -36,7 +36,7 @@ from kvorum_proto.kv_pb2 import (
 )
 
 FEEDS_MAX = 10_000
-"""The limit per client. It equals the default of `client_watches_max`, the limit per stream."""
+"""The limit per client. It equals a node's default limit per stream, `client_watches_max`."""
 FEEDS_PER_STREAM = 100
 """The feeds that one node serves before the client uses another node. A stream costs more than a
 feed, so streams are filled first. With load balancing, the number is 1.
@@ -347,19 +347,16 @@ class WatchRegistry:
     # --- Assigning feeds to streams ---
 
     def _wait(self, feed: Feed) -> None:
-        """Queue `feed` for assignment to a stream."""
         assert feed.carrier is None, "a feed that is carried does not wait"
         self._waiting.setdefault(feed.group, {})[feed] = None
 
     def _drop(self, reader: Reader) -> None:
-        """Remove the feeds of `reader` from their streams and from the waiting feeds."""
         for feed in reader.feeds:
             if feed.carrier is not None:
                 feed.carrier.release(feed)
             self._waiting.get(feed.group, {}).pop(feed, None)
 
     def _move(self, stream: NodeFeeds) -> None:
-        """Queue all feeds of `stream` for a new assignment."""
         for feed in list(stream.feeds.values()):
             stream.release(feed)
             self._wait(feed)
@@ -425,7 +422,6 @@ class WatchRegistry:
 
 
 def _should_avoid(link: Link, now: float) -> bool:
-    """Return whether `link` is slow to open or has recently failed."""
     if link.state is LinkState.OPENING:
         return now - link.changed_at > OPENING_SECONDS
     is_down = link.state is LinkState.IDLE and link.failures > 0

@@ -226,7 +226,6 @@ class Caller:
         self.dispatcher.submit(call)
 
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Start a watch with one of `creates` for each group."""
         return self.connections.watches.begin(creates, now)
 
     def send_and_forget(
@@ -336,7 +335,6 @@ class Caller:
     async def command_on(
         self, key: bytes, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
-        """Send a command to the group of `key`, and return its result."""
         table = self.dispatcher.table
         if table is None:
             table, timeout = await self.connect(decoder.arm, timeout)

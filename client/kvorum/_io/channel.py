@@ -48,7 +48,6 @@ UNAUTHENTICATED = "UNAUTHENTICATED"
 
 
 def failure_of(broken: StreamBroken, text: str) -> KvorumError:
-    """Return the SDK's error for the status of `broken`, or else `Unavailable` with `text`."""
     if broken.status == UNAUTHENTICATED:
         return Unauthenticated(str(broken))
     if broken.status == "PERMISSION_DENIED":
@@ -164,13 +163,12 @@ class Stream:
     @property
     def connection(self) -> DirectStream | None:
         """The underlying connection, if it is open and is a `DirectStream`."""
-        # The wrappers in `login` and `relays` expose the real connection as `wrapped`.
+        # The wrappers in `login.py` and `relays.py` expose the real connection as `wrapped`.
         stream = getattr(self._stream, "wrapped", self._stream)
         return stream if isinstance(stream, DirectStream) else None
 
 
 def explain(broken: StreamBroken) -> str:
-    """Return the reason for a broken stream, followed by a remedy if one is known."""
     reason = str(broken)
     remedy = REMEDIES.get(reason)
     return f"{reason}: {remedy}" if remedy else reason

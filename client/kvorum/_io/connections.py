@@ -100,7 +100,6 @@ class Connections:
         )
 
     def check_loop(self) -> None:
-        """Raise `WrongLoop` if the client is bound to a loop other than the running one."""
         self._leave_closed_loop()
         pump = self._pump or self._watch_pump
         if pump is not None:

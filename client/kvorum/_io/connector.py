@@ -48,7 +48,6 @@ class TLS:
 
 
 Security: TypeAlias = TLS | Path | bool | None
-"""The accepted values of the client's `tls` argument."""
 
 
 class Connector:

@@ -25,7 +25,6 @@ class Lookups:
         self._is_stopped = False
 
     def begin(self) -> None:
-        """Start the lookups that are due."""
         if self._is_stopped:
             return
         for name in self._directory.names.due(self._loop.time()):
@@ -42,7 +41,6 @@ class Lookups:
             self._on_answer()
 
     async def finish(self) -> None:
-        """Start the DNS lookups that are needed now, and wait until all lookups have finished."""
         self.begin()
         if self._tasks:
             await asyncio.wait(list(self._tasks))

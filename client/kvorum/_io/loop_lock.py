@@ -10,7 +10,6 @@ class LoopLock:
         self._latest: tuple[asyncio.AbstractEventLoop, asyncio.Lock] | None = None
 
     def current(self) -> asyncio.Lock:
-        """Return the lock of the running loop."""
         loop = asyncio.get_running_loop()
         latest = self._latest
         if latest is None or latest[0] is not loop:

@@ -137,7 +137,6 @@ class LoopCall(Generic[T]):
         self._callbacks.get(WAIT_SECONDS)
 
     def delegate(self, callback: Callable[[], None]) -> None:
-        """Queue `callback` for the application's thread that waits for this call."""
         self._callbacks.put(callback)
 
     def answer(self) -> T:
@@ -309,7 +308,6 @@ class LoopThread:
             raise
 
     def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
-        """Create a call without starting it."""
         return LoopCall(self._runner, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:

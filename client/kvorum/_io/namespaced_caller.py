@@ -18,8 +18,6 @@ T = TypeVar("T")
 
 
 class NamespacedCaller(Caller):
-    """Adds the namespace's prefix to outgoing keys, and strips it from incoming ones."""
-
     def __init__(self, namespace: Bytes, *arguments: Any, **options: Any) -> None:
         self._namespace = Namespace(namespace)
         self.name_prefix = self._namespace.prefix

@@ -142,7 +142,6 @@ class Owner:
         return getattr(self._task(), "_fut_waiter", None) in _dependent_futures(caller._task())
 
     def is_in_other_pool(self, other: "Owner") -> bool:
-        """Return whether both owners were submitted calls, but to different executors."""
         if self._pool_call is None or other._pool_call is None:
             return False
         return self._pool_call.executor != other._pool_call.executor

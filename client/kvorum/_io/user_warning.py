@@ -36,7 +36,6 @@ def prepare_warning(message: str) -> Callable[[], None]:
 
 
 def warn_if_string(items: object, name: str) -> None:
-    """Issue a warning if `items`, the argument called `name`, is a string instead of a list."""
     if isinstance(items, str):
         warn_application(f"{name} is a string, so each character counts as one item; pass a list")
 

@@ -84,8 +84,6 @@ class BrowsingMethods(KeyValue):
 
 
 class _Listing:
-    """The state of one call of `list_level`."""
-
     def __init__(
         self, caller: Caller, prefix: Bytes, delimiter: Bytes, timeout: Duration | None
     ) -> None:

@@ -120,5 +120,4 @@ def fence_locks(
 
 
 def reads_of(fences: Sequence[Fence]) -> wire.TransactionPart:
-    """Return the part of a transaction that validates `fences`."""
     return wire.TransactionPart(scans=[fence._read() for fence in fences])

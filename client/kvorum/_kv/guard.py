@@ -108,7 +108,6 @@ class LossGuard:
             self._cancelling = self._task.cancelling()
 
     def lose(self, reason: str) -> None:
-        """Set the `lost` event and, with `cancel`, cancel the block's task."""
         self._reason = reason
         self.lost.set()
         if self._task is not None:

@@ -63,8 +63,6 @@ async def wait_for_key_deletion(
 
 
 class LeaseKeeper:
-    """Keeps the leases of one client alive, on its event loop."""
-
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
         self._renewals = Renewals()

@@ -17,8 +17,6 @@ class AnyQueue(Protocol):
 
 
 class NewJob(NamedTuple):
-    """A job that a transaction will append."""
-
     queue: AnyQueue
     value: bytes
     delay_ms: int

@@ -145,14 +145,12 @@ class Renewals:
         self._plan()
 
     def failed(self, requested: Iterable[KeptAliveLease], now: float) -> None:
-        """Schedule a retry of a failed renewal."""
         for kept_lease in requested:
             kept_lease.is_renewing = False
             kept_lease.renew_at = now + RETRY_SHARE * kept_lease.ttl
         self._plan()
 
     def end_overdue(self, now: float) -> None:
-        """Report as lost every lease whose TTL has passed without a successful renewal."""
         for kept_lease in self.kept_leases():
             if reason := kept_lease.overdue(now):
                 self._end(kept_lease, reason)

@@ -109,7 +109,6 @@ async def complete_reads(
 
 
 def has_truncated_reads(txn: wire.Txn, response: wire.TxnResult) -> bool:
-    """Return whether `complete_reads` has anything to repeat."""
     return any(_truncated(list(_executed(txn, response))))
 
 

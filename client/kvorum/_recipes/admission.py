@@ -4,7 +4,7 @@ Each waiter in the cluster costs a lease and a watch, so a thousand tasks could 
 limits. The callers beyond `ADMITTED_MAX` are *deferred*: they wait in the process, in order, until
 they are *admitted*. Their timeouts start once an admitted caller finds the lock taken, and they
 fail when an admitted caller fails, as in an outage. A holder does not count as admitted, so a stuck
-holder cannot block the deferred callers after `break_lock`.
+holder cannot block the deferred callers after `AsyncClient.break_lock`.
 """
 
 import asyncio

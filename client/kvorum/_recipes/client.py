@@ -39,7 +39,7 @@ class RecipeClient(KeyValue):
         self.caller = caller
         self.leases = LeaseKeeper(caller)
         self.turns: WeakValueDictionary[bytes, UpdateTurn] = WeakValueDictionary()
-        """By key. An entry disappears when the last `update` of its key ends."""
+        """By key. An entry disappears when the last `AsyncClient.update` of its key ends."""
         self.holds = Holds()
         self.waiting: set[tuple[bytes, object]] = set()
         """The key prefix and the thread or task of each acquisition in progress. A thread would
@@ -51,5 +51,4 @@ class RecipeClient(KeyValue):
         """The delayed jobs of the queues in use, by key prefix."""
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
-        """Return the key prefix of the recipe `name` in the client's namespace."""
         return recipe_prefix(kind, name, self.caller.name_prefix)

@@ -139,7 +139,6 @@ class Contender:
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
-        """Mark the entry as lost, and revoke its lease."""
         self.abandon()
         self._end("its lease expired or was revoked")
 

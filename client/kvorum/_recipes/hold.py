@@ -23,12 +23,12 @@ DISOWNED_MAX = 64
 """The number of disowned holds that a client keeps. Their releases may never come."""
 
 _seen_losses: ContextVar[frozenset["ref[Hold]"]] = ContextVar("kvorum losses", default=frozenset())
-"""The lost holds for which `held` has returned False in this context."""
+"""The lost holds for which `Lock.held` has returned False in this context."""
 
 
 @dataclass(slots=True, eq=False, weakref_slot=True)
 class Hold:
-    """One successful `acquire` or `with`. A re-entry shares the contender of the outer hold.
+    """One successful `Lock.acquire` or `with`. A re-entry shares the contender of the outer hold.
 
     Attributes:
         is_block: Whether a `with` block or a decorated call releases the hold.
@@ -207,7 +207,6 @@ class Holds:
         self._disowned.append(hold)
 
     def under(self, prefix: bytes) -> list[Hold]:
-        """Return the holds of all callers in the wait queue `prefix`."""
         return list(self._by_prefix.get(prefix, {}).values())
 
     def related(self, prefix: bytes, caller: Owner) -> list[Hold]:

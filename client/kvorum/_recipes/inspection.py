@@ -126,7 +126,6 @@ class _Ages:
         self._results: dict[tuple[int, int], TimeResult] = {}
 
     async def dated(self, key: bytes, info: LockInfo) -> LockInfo:
-        """Return `info` with its age, if that can be determined."""
         span = await self._at(key, 1)  # a time before the history returns the history's bounds
         low, high = span.oldest_us, span.now_us
         if not 0 < low <= high:

@@ -48,8 +48,6 @@ _RANGE_UNLESS_LOCKED = replace(RANGE, waits_for_locks=False)
 
 
 class Taken(NamedTuple):
-    """A job that a consumer has claimed."""
-
     contender: Contender
     """Has the lease of the claim."""
     token: int
@@ -62,8 +60,6 @@ class Taken(NamedTuple):
 
 
 class Claims:
-    """Claims the jobs of one queue."""
-
     def __init__(self, client: RecipeClient, keys: Keys, ttl_ms: int) -> None:
         self._client = client
         self._keys = keys

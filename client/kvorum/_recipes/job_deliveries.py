@@ -65,8 +65,6 @@ class RetryPolicy:
 
 @traced("queue.", "client.caller", finish="queue.acknowledge", take=None, give_back=None)
 class Deliveries:
-    """Delivers the jobs of one queue according to a `RetryPolicy`."""
-
     def __init__(
         self, client: RecipeClient, name: str, keys: Keys, ttl_ms: int, policy: RetryPolicy
     ) -> None:
@@ -77,7 +75,6 @@ class Deliveries:
         self._claims = Claims(client, keys, ttl_ms)
 
     def check_client(self, caller: object) -> None:
-        """Raise `InvalidRequest` unless a transaction of `caller` may use this queue."""
         if caller is not self.client.caller:
             raise InvalidRequest(
                 f"the queue {self.name} belongs to another client; create it with the "

@@ -26,13 +26,10 @@ DIGITS = 16
 
 
 def digits_of(number: int) -> bytes:
-    """Return an id or a due time as it appears in keys."""
     return b"%016x" % number
 
 
 class Keys:
-    """The key prefixes of one queue."""
-
     def __init__(self, prefix: RecipeKey) -> None:
         self.lines = prefix + b"line/"
         self.consumer = self.lines + b"consumer/"
@@ -67,7 +64,6 @@ class Keys:
         return self.later + due + b"/" + job
 
     def delay(self, job: bytes, due_ms: int, error: bytes) -> list[Operation]:
-        """Return the operations that move `job` from the line to the delayed jobs."""
         due = digits_of(due_ms)
         return [
             Delete(self.job + job),
@@ -76,7 +72,6 @@ class Keys:
         ]
 
     def promote(self, job: bytes, due: bytes) -> list[Operation]:
-        """Return the operations that move the delayed `job` to the line."""
         return [
             Delete(self.later_key(job, due)),
             Delete(self.delayed + job),
@@ -84,11 +79,9 @@ class Keys:
         ]
 
     def fail(self, job: bytes, error: bytes) -> list[Operation]:
-        """Return the operations that move `job` from the line to the failed jobs."""
         return [Delete(self.job + job), Put(self.failed + job, error)]
 
     def revive(self, job: bytes) -> list[Operation]:
-        """Return the operations that move the failed `job` to the line, with no deliveries."""
         return [Delete(self.failed + job), Delete(self.deliveries + job), Put(self.job + job, b"")]
 
     def of_running(self, job: bytes) -> tuple[RecipeKey, ...]:

@@ -226,7 +226,6 @@ def _is_running(task: asyncio.Task[None] | None) -> bool:
 
 
 async def leader_time_ms(client: RecipeClient, keys: Keys, timeout: Duration | None) -> int:
-    """Return the Unix time on the leader of the queue's partition, in milliseconds."""
     caller = client.caller
     query = Query()
     query.time.key = keys.later

@@ -2,7 +2,7 @@
 
 `wait_queue` decides which contenders hold a lock. A running client reports an expiry before another
 client can acquire the lock (see `_kv.guard`). A process that pauses for longer than `ttl` may keep
-acting after the expiry, so every holder also gets a fencing token (see `fencing`).
+acting after the expiry, so every holder also gets a fencing token (see `fencing.py`).
 
 A `Lock` is a name and its options. Each acquisition is a *hold* with its own state (see `hold`).
 Threads and tasks can share a `Lock`, so each call must first find the hold that it refers to. The
@@ -450,7 +450,7 @@ class Lock:
         self._warn_of_unreleased_loss()
         # This polls, because `owned` can also end the wait, from any thread.
         while self._would_be_hidden(blocking=True):
-            self._client.caller.connections.pump()  # raises `ClientClosed` after `close`
+            self._client.caller.connections.pump()  # raises `ClientClosed` if the client is closed
             await asyncio.sleep(PAUSE_SECONDS)
 
     def _warn_of_deadlock(self, caller: Owner) -> None:

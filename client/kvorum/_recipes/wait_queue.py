@@ -219,5 +219,4 @@ class WaitQueue:
 
 
 def _nearest(start: bytes, end: bytes, limit: int) -> Range:
-    """Return a read of the `limit` highest keys in `[start, end)`, in descending order."""
     return Range(key=start, range_end=end, limit=limit, reverse=True, keys_only=True)

@@ -84,8 +84,6 @@ def primary_of(parts: Mapping[int, TransactionPart]) -> int:
 
 
 class Phase(enum.Enum):
-    """The current phase of a two-phase commit."""
-
     PREPARE = enum.auto()
     DECIDE = enum.auto()
     SETTLE = enum.auto()
@@ -101,8 +99,6 @@ class Phase(enum.Enum):
 
 
 class Coordinator:
-    """Coordinates the commit of one transaction."""
-
     __slots__ = ("_identity", "_locked", "_parts", "_unknown", "phase")
 
     def __init__(self, identity: TransactionId, parts: Mapping[int, TransactionPart]) -> None:

@@ -112,7 +112,6 @@ def combined(earlier: Write | None, later: Write) -> Write:
 
 
 def _first_ttl(write: Write) -> Duration | None:
-    """Return the TTL that an increment sets if it creates its key."""
     return write.ttl if isinstance(write, ExpiringIncrement) else None
 
 
@@ -156,13 +155,10 @@ class Scanned:
         self.range = (key, self.range_end) if self.reverse else (self.start, key + b"\x00")
 
     def finish(self) -> None:
-        """Record that the scan has read its whole range."""
         self.range = (self.start, self.range_end)
 
 
 class Parts:
-    """The reads and the buffered writes of one transaction."""
-
     __slots__ = ("_reads", "_revisions", "_scans", "expiring", "jobs", "writes")
 
     def __init__(self) -> None:
@@ -185,7 +181,6 @@ class Parts:
 
     @property
     def has_observed(self) -> bool:
-        """Whether any key or range was read."""
         return bool(self._reads or self._scans)
 
     @property
@@ -262,7 +257,6 @@ class Parts:
     # --- Writing ---
 
     def write(self, key: bytes, write: Write) -> None:
-        """Buffer `write`, merged with any earlier write to `key`."""
         self.writes[key] = combined(self.writes.get(key), write)
         if isinstance(write, Delete):
             self.expiring.discard(key)

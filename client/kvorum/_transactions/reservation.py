@@ -42,11 +42,9 @@ class Reservation:
         """
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether this reservation covers exactly the keys that `parts` reads and writes."""
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether `parts` has reads, and they are exactly the reserved reads."""
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)
 

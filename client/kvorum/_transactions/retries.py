@@ -113,7 +113,6 @@ class Retries:
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 
     def close(self) -> None:
-        """Release the reservation, if there is one."""
         if self._reservation is not None:
             self._reservation.release()
             self._reservation = None

@@ -20,7 +20,6 @@ from kvorum_proto.command_pb2 import (
 
 
 def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:
-    """Send the final commit or abort, if there is one, without waiting for the response."""
     if last_message is not None:
         caller.send_and_forget(caller.dispatcher.route(primary), last_message, DECIDED)
 

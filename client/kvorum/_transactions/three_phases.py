@@ -32,8 +32,6 @@ from kvorum_proto.wire.transaction_ids import text_of
 
 
 class Phase(enum.Enum):
-    """The current phase of a three-phase commit, or its outcome."""
-
     PREPARE = enum.auto()
     PRE_COMMIT = enum.auto()
     COMMITTED = enum.auto()
@@ -42,8 +40,6 @@ class Phase(enum.Enum):
 
 
 class ThreePhaseCoordinator:
-    """Coordinates the three-phase commit of one transaction."""
-
     __slots__ = ("_identity", "_parts", "phase")
 
     def __init__(self, identity: TransactionId, parts: Mapping[int, TransactionPart]) -> None:

@@ -107,7 +107,6 @@ def typed_item(raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
 
 
 def typed_items(items: AsyncIterator[Item], codec: Codec[T]) -> AsyncIterator[TypedItem[T]]:
-    """Wrap each item of a scan in a `TypedItem`, and keep the scan's pages."""
 
     async def pages() -> AsyncIterator[Iterable[TypedItem[T]]]:
         assert isinstance(items, Paged)

@@ -115,7 +115,6 @@ class ArchivedSelection:
 
     def _accepts(self, change: HistoryEvent) -> bool:
         def position(bound: int | datetime) -> int:
-            """Return the revision or the time of the change, minus `bound`."""
             if isinstance(bound, int):
                 return change.item.mod_revision - bound
             return change.time_us - to_microseconds(bound)

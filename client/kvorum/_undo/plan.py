@@ -396,7 +396,6 @@ class BackupSelector:
             yield self._reader.offset
 
     def state(self) -> BackupState:
-        """Return the keys that `read` has selected."""
         if not any(self._groups):
             name = self._name
             if note := omission_note(self._reader.header):

@@ -25,7 +25,6 @@ UNKNOWN = (
 
 
 def records_ttls(caller: Caller) -> bool:
-    """Return whether the cluster's history records TTLs."""
     return caller.dispatcher.directory.level >= EXPIRY_HISTORY_LEVEL
 
 

@@ -111,7 +111,6 @@ class _Target:
     warnings: list[str] = field(default_factory=list)
 
     def _distance(self, change: HistoryEvent) -> int:
-        """Return the revision or the time of `change`, minus that of the target."""
         if self.revision:
             return change.item.mod_revision - self.revision
         return change.time_us - self.time_us
@@ -173,7 +172,6 @@ class _Burst:
     writes: int = 0
 
     def reaches(self, time_us: int) -> bool:
-        """Return whether a write at `time_us` would precede the burst without a pause."""
         return self.start_us - time_us < BULK_GAP_US
 
     def warning(self, searched_us: int, by_revision: bool) -> str:

@@ -15,7 +15,7 @@ Patterns: TypeAlias = Bytes | Iterable[Bytes] | None
 
 
 class RevertSelection:
-    """The validated arguments of `revert`. All selected keys start with `stem`."""
+    """The validated arguments of `AsyncClient.revert`. All selected keys start with `stem`."""
 
     def __init__(
         self,
@@ -59,7 +59,6 @@ class RevertSelection:
         self.stem = b"" if everything else self.range[0]
 
     def observe(self, key: bytes) -> None:
-        """Remove the patterns that match `key` from `unmatched`."""
         if self.unmatched:
             self.unmatched = {
                 pattern: matches for pattern, matches in self.unmatched.items() if not matches(key)
@@ -84,7 +83,6 @@ class RevertSelection:
 
 
 def _compiled(patterns: list[bytes]) -> dict[bytes, Callable[[bytes], object]]:
-    """Map each pattern to its test for a key."""
     return {pattern: glob_of(pattern, FIRST_KEY, TO_THE_END)[2] for pattern in patterns}
 
 

@@ -30,7 +30,7 @@ class SourceTarget(NamedTuple):
     point: int | datetime | None
     is_before: bool
     is_preview: bool
-    """Whether `revert` was called with `dry_run`."""
+    """Whether `AsyncClient.revert` was called with `dry_run`."""
 
 
 def revision_hint(revision: int) -> str:

@@ -15,14 +15,10 @@ from kvorum._io.environment import Environment
 
 
 class IsolatedAsyncClient(AsyncClient):
-    """An `AsyncClient` that ignores environment variables."""
-
     _variables: Mapping[str, str] = MappingProxyType({})
 
 
 class IsolatedClient(Client):
-    """A blocking `Client` that wraps and owns an `IsolatedAsyncClient`."""
-
     def __init__(self, client: IsolatedAsyncClient) -> None:
         self._wrap(client)
 

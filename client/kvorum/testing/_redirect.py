@@ -17,7 +17,6 @@ from kvorum.testing._clients import close_on_own_loop
 
 
 def redirect_new_clients(endpoints: str) -> None:
-    """Connect the clients that are created from now on to `endpoints`."""
     default_clients.redirects.append(parse_endpoints(endpoints))
 
 
