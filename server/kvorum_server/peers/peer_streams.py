@@ -268,6 +268,10 @@ class PeerStreams:
         contacts = self._member.contacts(len(self._streams))
         if not own.members:
             contacts = [*contacts, *self._first_members]
+        if own.bootstrap is None:
+            # The address of a replaced member usually leads to this node. The handshake would
+            # fail, which stops a node whose bootstrap record is not durable yet.
+            contacts = [contact for contact in contacts if not _is_predecessor(contact, own)]
         known = {contact.address: contact for contact in contacts}
         # Forget a move once the member is removed, or its new address is among the stored ones.
         self._moved = {
@@ -660,7 +664,7 @@ class PeerStreams:
             self._first_members = [
                 Contact(member.address, member.name, member.identity)
                 for member in members
-                if member.identity != own.identity
+                if member.identity != own.identity and member.address != own.address
             ]
             self._post(Bootstrapped(bootstrap))
 
@@ -708,6 +712,11 @@ def _is_misrouted(contact: Contact, hello: PeerHello) -> bool:
     """
     is_name = not is_literal(split_address(contact.address)[0])
     return is_name and hello.address != contact.address
+
+
+def _is_predecessor(contact: Contact, own: LocalNode) -> bool:
+    """Return whether `contact` is a member whose name or address this node has taken over."""
+    return bool(contact.identity) and (contact.name == own.name or contact.address == own.address)
 
 
 def _is_at(contacts: Mapping[str, Contact], address: str, identity: NodeId) -> bool:

@@ -143,6 +143,27 @@ def test_new_node_dials_current_members() -> None:
     assert node.dialled == ["n2:7400", "n7:7400"]
 
 
+@pytest.mark.parametrize("is_initial", [False, True])
+@pytest.mark.parametrize(
+    "replaced",
+    [Contact("n1:7400", "n1", 4), Contact("n1:7400", "n0", 4), Contact("10.0.0.1:7400", "n1", 4)],
+)
+def test_fresh_replacement_does_not_dial_its_predecessor(replaced, is_initial) -> None:
+    node = Node(bootstrap=None)
+    stream = node.streams.begin(node.streams.accept(hello("n2", 2)).peer)
+    member = InitialMember(identity=4, name=replaced.name, address=replaced.address)
+    stream.receive(PeerFrame(bootstrap=CLUSTER, members=[member]).SerializeToString())
+    if is_initial:
+        node.others.append(replaced)
+    node.streams.refresh()
+    assert node.dialled == ["n2:7400"]
+
+    node.myself = dataclasses.replace(node.myself, bootstrap=CLUSTER)
+    node.streams.announce()
+    if replaced.address != node.myself.address:
+        assert node.dialled == ["n2:7400", replaced.address], "it may still run elsewhere"
+
+
 def test_malformed_frame_counts_as_lost_stream() -> None:
     node = Node()
     dialling = Dialling(node.streams, "n2:7400", lambda: 0.5)
