@@ -302,7 +302,7 @@ class AsyncClient(
             The configured addresses, those resolved through DNS, and those of the members.
 
         Raises:
-            Unavailable: All endpoints are DNS names and none of them resolves.
+            Unavailable: All endpoints are `dns://` or `srv://` names and none of them resolves.
 
         Example::
 

@@ -24,7 +24,7 @@ BATCH_EVENTS_MAX = 1000
 
 
 class KvorumStore:
-    """The `Store` for kvorum's own protocol. The SDK handles failover, retries and login."""
+    """Leaves failover, retries and login to the client library."""
 
     def __init__(self, side: Side) -> None:
         self._side = side

@@ -104,8 +104,6 @@ async def all_of(parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
 
 
 class BackupMethods(KeyValue):
-    """Backup methods of `AsyncClient`."""
-
     async def backup(
         self,
         file: BackupFile | str | os.PathLike[str],

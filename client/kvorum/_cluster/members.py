@@ -25,8 +25,6 @@ NAME = "the name of the member"
 
 
 class MemberMethods(KeyValue):
-    """Membership methods of `AsyncClient`."""
-
     async def members(self, *, timeout: Duration | None = None) -> tuple[Member, ...]:
         """List the members of the cluster, including those that are leaving.
 

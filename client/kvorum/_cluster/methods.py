@@ -20,8 +20,6 @@ from kvorum_proto.command_pb2 import CommandBatch
 
 
 class ClusterMethods(KeyValue):
-    """Compaction and status methods of `AsyncClient`."""
-
     async def compact(
         self,
         revision: int,
@@ -185,7 +183,7 @@ class ClusterMethods(KeyValue):
             The nodes that responded, and a reason for each node that did not.
 
         Raises:
-            Unavailable: All endpoints are DNS names and none of them resolves.
+            Unavailable: All endpoints are `dns://` or `srv://` names and none of them resolves.
 
         Example::
 

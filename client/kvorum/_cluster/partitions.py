@@ -8,8 +8,6 @@ from kvorum._types import Bytes, Duration, Partition
 
 
 class PartitionMethods(KeyValue):
-    """Partition lookup methods of `AsyncClient`."""
-
     async def partitions(self, *, timeout: Duration | None = None) -> tuple[Partition, ...]:
         """List the partitions of the cluster.
 

@@ -34,8 +34,6 @@ _OWNED_KEYS: Decoder[int] = Decoder("leases", lambda result: result.leases.owned
 
 
 class UserMethods(KeyValue):
-    """User, role and authentication methods of `AsyncClient`."""
-
     async def accounts(self, *, timeout: Duration | None = None) -> Accounts:
         """Return the users and roles of the cluster, and whether auth is enabled.
 

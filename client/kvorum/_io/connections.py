@@ -41,7 +41,9 @@ class Connections:
         self.on_new_loop: Callable[[], None] = lambda: None
         """Called when the client moves to another event loop."""
         self.on_use: Callable[[], None] | None = None
-        """Called before each request or watch, so that the pytest plugin can warn about it."""
+        """Called before each request or watch, so that the pytest plugin can warn if a test uses a
+        client that is not directed to the test cluster.
+        """
         self.background_calls: set[asyncio.Future[Any]] = set()
         """The requests in flight whose results no task awaits. `close` waits briefly for them."""
         self._process = 0
@@ -120,7 +122,7 @@ class Connections:
         self.on_new_loop()
 
     def _start_lookups(self) -> Lookups | None:
-        """Return the client's `Lookups`, or None if no endpoint is a DNS name."""
+        """Return the client's `Lookups`, or None if it has no `dns://` or `srv://` endpoint."""
         directory = self._dispatcher.directory
         if self._lookups is None and directory.names:
             self._lookups = Lookups(directory, self._environment.look_up, self._flush_soon)

@@ -1,4 +1,4 @@
-"""The methods that list one level of the key hierarchy."""
+"""The methods of `AsyncClient` that list one level of the key hierarchy."""
 
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
@@ -25,8 +25,6 @@ PAGE_ITEMS_MAX = 1000
 
 
 class BrowsingMethods(KeyValue):
-    """The methods of `AsyncClient` that list keys like a directory."""
-
     def list_level(
         self,
         prefix: Bytes = "",

@@ -1,4 +1,4 @@
-"""Methods that manage leases by id, for operators and for programs that renew manually."""
+"""The methods of `AsyncClient` that manage leases by id, for operators and for manual renewal."""
 
 import asyncio
 import contextlib
@@ -22,8 +22,6 @@ KEYS_PER_PAGE = 1000
 
 
 class LeaseMethods(KeyValue):
-    """The methods of `AsyncClient` that manage leases by id."""
-
     async def grant_lease(
         self, ttl: Duration, *, lease: int = 0, timeout: Duration | None = None
     ) -> int:

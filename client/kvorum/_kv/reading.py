@@ -1,4 +1,4 @@
-"""The methods that read and watch keys.
+"""The methods of `AsyncClient` that read and watch keys.
 
 Reads are linearizable unless the caller allows staleness. Any sufficiently fresh replica can serve
 a stale read, which takes load off the leaders.
@@ -43,8 +43,6 @@ STALENESS_MS_MAX = 1_000_000_000
 
 
 class ReadMethods(ClientBase):
-    """Read methods of `AsyncClient`."""
-
     async def get(
         self,
         key: Bytes,

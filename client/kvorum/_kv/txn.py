@@ -1,4 +1,4 @@
-"""The `txn` method, and the operands of its conditions."""
+"""The `txn` method of `AsyncClient`, and the operands of its conditions."""
 
 from __future__ import annotations
 
@@ -36,8 +36,6 @@ TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
 
 
 class TxnMethods(ClientBase):
-    """Txn methods of `AsyncClient`."""
-
     async def txn(
         self,
         *,

@@ -1,4 +1,4 @@
-"""The methods that write and delete keys."""
+"""The methods of `AsyncClient` that write and delete keys."""
 
 from __future__ import annotations
 
@@ -55,8 +55,6 @@ _OPEN_RANGE_WARNING = (
 
 
 class WriteMethods(ClientBase):
-    """Write methods of `AsyncClient`."""
-
     async def put(
         self,
         key: Bytes,

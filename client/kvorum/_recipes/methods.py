@@ -31,8 +31,6 @@ T = TypeVar("T")
 
 
 class RecipeMethods(KeyValue):
-    """Recipe methods of `AsyncClient`."""
-
     @cached_property
     def _recipes(self) -> RecipeClient:
         return RecipeClient(self._caller)

@@ -55,8 +55,6 @@ _OUTCOMES: dict[TransactionOutcome, Outcome] = {
 
 
 class TransactionMethods(KeyValue):
-    """Transaction methods of `AsyncClient`."""
-
     def transaction(
         self,
         *,

@@ -28,8 +28,6 @@ HISTORY_ATTEMPTS = 3
 
 
 class HistoryMethods(KeyValue):
-    """History methods of `AsyncClient`."""
-
     async def history(
         self,
         key: Bytes | None = None,

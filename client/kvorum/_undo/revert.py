@@ -48,8 +48,6 @@ TTLS_NOT_RECORDED = (
 
 
 class RevertMethods(KeyValue):
-    """Revert methods of `AsyncClient`."""
-
     async def revert(
         self,
         key: Bytes | None = None,

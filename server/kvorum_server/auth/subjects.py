@@ -2,10 +2,10 @@
 
 An ordinary key requires permission on the key itself.
 
-A key of a *recipe* (a lock, queue or similar) requires permission on the recipe's name. For
-example, write permission on the prefix ``team-a/`` covers the lock ``team-a/nightly``. Such a key
-has the form ``NUL kind NUL name NUL ...``, where NUL is a zero byte. Clients normally enclose the
-name in braces, which are not part of the name.
+A key of a recipe requires permission on the recipe's name. For example, write permission on the
+prefix ``team-a/`` covers the lock ``team-a/nightly``. Such a key has the form
+``NUL kind NUL name NUL ...``, where NUL is a zero byte. Clients normally enclose the name in
+braces, which are not part of the name.
 
 Any other key that starts with a zero byte requires permission on all keys. So does a range that
 starts in one recipe's keys and extends beyond them.

@@ -4,10 +4,9 @@ limits and backpressure.
 A node identifies a client by the id of its stream. Request streams (``request_streams.py``) and
 watch streams (``watch_streams.py``) therefore get their ids from the same counter.
 
-A stream starts with the client's handshake message, called the *hello*. The node validates that
-message and replies with its own hello, which lists the cluster's members and partitions. When that
-information changes, a request stream gets a new hello immediately, and a watch stream with its next
-frame.
+A stream starts with the client's hello. The node validates it and replies with its own, which lists
+the cluster's members and partitions. When that information changes, a request stream gets a new
+hello immediately, and a watch stream with its next frame.
 """
 
 from collections import Counter, deque

@@ -1,7 +1,7 @@
 """Auth.Login: exchanges a password for a token, once per client rather than per connection.
 
-This module also serves Auth.WhoAmI. The *accounts* are this node's copy of the users and roles.
-They are *confirmed* if they are provably recent (see ``multigroup/access.py``).
+This module also serves Auth.WhoAmI. The accounts are *confirmed* if they are provably recent (see
+``multigroup/access.py``).
 
 A password check takes about 0.1 s of CPU time, so checks run one at a time in a thread and their
 results are cached. A thousand processes that log in as the same user cost one check. Failed

@@ -90,9 +90,8 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "/logout": NoLogin.PUBLIC,
     "/": NoLogin.PUBLIC,
 }
-"""Maps each RPC method or HTTP path to the login or permission that a caller needs.
+"""Maps each RPC method or HTTP path to the login or capability that a caller needs.
 
-A string names a *capability*: a permission that concerns the cluster instead of keys.
 ``Service/*`` matches all methods of a service, and ``/v1/kv/*`` matches the URL of any stored key.
 ``/`` matches the dashboard's static files, which contain no cluster data. gRPC reflection
 is public because it exposes only the public schema, and grpcurl calls it before logging in.

@@ -33,8 +33,6 @@ class PlainHosts:
 
 @dataclass(frozen=True, slots=True)
 class TlsPolicy:
-    """The node's TLS requirements for callers."""
-
     is_enabled: bool = False
     """Whether this node has TLS. If not, the policy rejects nothing."""
     allows_plaintext: bool = True

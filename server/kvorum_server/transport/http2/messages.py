@@ -77,7 +77,7 @@ def parse_timeout(value: bytes) -> float:
 
 
 def trailers_for(status: Status, message: str, metadata: Metadata) -> Headers:
-    """Return the HTTP/2 trailers that end a gRPC call with the given status, message and metadata.
+    """Return the HTTP/2 trailers that end a gRPC call.
 
     >>> trailers_for(Status.NOT_FOUND, "no café", ())
     [(b'grpc-status', b'5'), (b'grpc-message', b'no caf%C3%A9')]
