@@ -4,9 +4,6 @@
 the options of :func:`_global_options`, and each option replaces one field of the :class:`Settings`
 in the root context, so the last one wins. Commands read them with :func:`settings` and usually
 reach the cluster through :func:`call`.
-
-:class:`Command` and :class:`CommandGroup` extend click's Command and Group with a help section for
-the global options, examples, and suggestions for mistyped commands.
 """
 
 from __future__ import annotations
@@ -521,7 +518,7 @@ class Seconds(_FloatType):
 
 
 class Command(click.Command):
-    """A command with the global options and examples.
+    """A command whose help has sections for the global options and examples.
 
     `waits_for` names what the command waits for indefinitely unless ``--timeout`` is given.
     """

@@ -47,7 +47,7 @@ def prepared_calls(
     value_bytes: int,
     get_share: float,
 ) -> Iterator[Call]:
-    """Return an endless iterator of get and put calls for a benchmark, cycling through `keys`.
+    """Return an endless iterator of get and put calls, cycling through `keys`.
 
     `get_share` is the fraction of gets, from 0 to 1; the other calls put random values. The result
     is built only from C iterators, for speed.

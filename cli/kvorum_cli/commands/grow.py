@@ -67,7 +67,7 @@ def grow(nodes: int, data: Path) -> None:
 
 
 def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
-    """Return the TLS settings for connecting to the local `cluster`, or False for plaintext.
+    """Return the TLS settings for connecting to `cluster`, or False for plaintext.
 
     By default, the client certificate is the one that ``kvorum up`` issued. A certificate given on
     the command line overrides it. A certificate from environment variables overrides it only if the

@@ -103,7 +103,7 @@ def import_(
 
 
 class Spool:
-    """The parsed entries of an import, stored in the temporary file `file`."""
+    """The parsed entries, stored in the temporary file `file`."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file

@@ -46,7 +46,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The results of a benchmark run. Latencies have a resolution of one microsecond."""
+    """Latencies have a resolution of one microsecond."""
 
     plan: Plan
     seconds: float

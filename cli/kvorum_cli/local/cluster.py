@@ -57,7 +57,7 @@ _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
 @dataclass(frozen=True, slots=True)
 class ManifestNode:
-    """A local node. `joined` is true if it was added after bootstrap."""
+    """`joined` is true if the node was added after bootstrap."""
 
     name: str
     address: str
@@ -217,7 +217,7 @@ class LocalCluster:
 
     @classmethod
     def prepare(cls, directory: Path, wanted: ClusterOptions) -> LocalCluster:
-        """Return the new or existing local cluster in `directory`, without starting it.
+        """Return the new or existing cluster in `directory`, without starting it.
 
         Raise Stop if the options are invalid or conflict with the contents of `directory`.
         """

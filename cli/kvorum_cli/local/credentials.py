@@ -45,7 +45,7 @@ def user_name() -> str:
 
 
 def certify(cluster: Path, nodes: Iterable[str]) -> None:
-    """Issue TLS certificates for `nodes` and for the current user of a local cluster.
+    """Issue certificates for `nodes` and for the current user.
 
     A certificate is kept if it is from the current CA and does not expire soon. Raise Stop on
     failure.

@@ -15,7 +15,7 @@ SAMPLES_MAX = 100_000
 
 @dataclass(slots=True)
 class Progress:
-    """The state and counters of a mirror. The field names are the keys of the JSON output."""
+    """The field names are the keys of the JSON output."""
 
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
     """The mirror is "waiting" between attempts, "done" after ``--once`` has completed, and
@@ -46,7 +46,7 @@ class Progress:
 
 
 class Lag:
-    """Measures how far a mirror is behind, from periodic samples of the source's revisions."""
+    """Measures the lag from periodic samples of the source's revisions."""
 
     def __init__(self) -> None:
         self._pending: deque[tuple[float, Revisions]] = deque(maxlen=SAMPLES_MAX)
@@ -55,7 +55,7 @@ class Lag:
         self._pending.append((now, revisions))
 
     def measure(self, now: float, position: Revisions) -> tuple[int, float]:
-        """Return how far the mirror is behind the source, as `(revisions, seconds)`.
+        """Return the lag as `(revisions, seconds)`.
 
         `position` has the last copied revision of each partition. The seconds count from the first
         sample that has not been copied yet.

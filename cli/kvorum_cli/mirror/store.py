@@ -64,7 +64,7 @@ class LeaseMissing(Rejected):
 
 
 class Store(Protocol):
-    """A connection to one cluster. Methods raise `Interrupted` or `Rejected` if they fail."""
+    """Methods raise `Interrupted` or `Rejected` if they fail."""
 
     cluster_id: int
     partitions: int
@@ -103,7 +103,7 @@ class Store(Protocol):
 
     async def write_if(self, expected: KeyState, entries: Sequence[KeyState]) -> int:
         """Put or delete `entries` atomically if the key ``expected.key`` has the value
-        ``expected.value``. This is a compare-and-swap.
+        ``expected.value``.
 
         Return the revision of the write, or 0 if the value differs. A retry of a write that was
         applied may return 0.

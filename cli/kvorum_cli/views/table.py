@@ -256,9 +256,8 @@ def print_renderables(target: Console, *parts: RenderableType) -> None:
 
 
 def side_by_side(target: Console, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
-    """Return a table of `rows` for the console `target`. On a wide enough terminal, a long table is
-    split into parts that are shown side by side.
-    """
+    """Return a table of `rows`. On a wide enough terminal, a long table is split into parts that
+    are shown side by side."""
     whole = _filled(columns, rows)
     if not target.is_terminal or len(rows) <= LONG_TABLE_ROWS:
         return whole
