@@ -3,8 +3,8 @@
 Each *step* takes a cut of the cluster and appends the changes up to it as one segment to the end of
 the archive, the *tail*. An *idle step* finds nothing that needs a segment (see `Tail.needs`).
 
-A *chain* is a base and the segments that follow it. If the last chain cannot be continued,
-`Tail.problem` has the reason, and the step first saves a new base.
+If the last chain cannot be continued, `Tail.problem` has the reason, and the step first saves a new
+base.
 
 All state can be read from the archive again, so an archiver may stop at any time. Several may share
 an archive: the store accepts each segment number only once, and the loser reads the new tail.

@@ -180,11 +180,8 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
 async def node_status(
     dial: Dial, endpoint: str, timeout: float, *, activity: bool = False
 ) -> NodeStatus:
-    """Request the status of the node at `endpoint`, and return it.
-
-    Raise `Unavailable` if the node does not respond, `Unauthenticated` if the credentials are
-    missing or invalid, and `PermissionDenied` if the user lacks the permission.
-    """
+    """Raise `Unavailable` if the node does not respond, `Unauthenticated` if the credentials are
+    missing or invalid, and `PermissionDenied` if the user lacks the permission."""
     payload = wire.StatusRequest(activity=activity).SerializeToString()
     try:
         response = await request(dial, endpoint, "Cluster/Status", payload, timeout)

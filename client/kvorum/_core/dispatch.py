@@ -66,9 +66,7 @@ class ProtocolViolation(Exception):
 
 
 class Dispatcher:
-    """Sends each client request to a node that can serve it, and retries it after failures. Not
-    thread-safe; belongs to one event loop at a time.
-    """
+    """Routes and retries requests. Not thread-safe; belongs to one event loop at a time."""
 
     def __init__(
         self,
@@ -195,8 +193,7 @@ class Dispatcher:
 
     def reset(self) -> None:
         """Drop all connections and pending requests after the client's event loop was closed. Keep
-        the known nodes and leaders, and the client sessions that deduplicate retries.
-        """
+        the known nodes and leaders, and the sessions."""
         for call in list(self.pending.calls):
             self.give_up(call)
         self._retries = RetryQueue(self._jitter)
@@ -291,9 +288,7 @@ class Dispatcher:
             self.pending.fail_all(Unauthenticated(reason), reason)
 
     def received(self, link: Link, frame: ServerFrame, now: float) -> None:
-        """Handle a batch of responses that a node sent on the connection `link`. Raises
-        `ProtocolViolation` if a response does not match its request.
-        """
+        """Raise `ProtocolViolation` if a response does not match its request."""
         link.suspect, link.received_at = False, now
         if frame.HasField("hello"):
             self.directory.learn(frame.hello)
@@ -489,9 +484,7 @@ class Dispatcher:
     # --- Rejections ---
 
     def _handle_rejection(self, call: Request, link: Link, error: wire.Error, now: float) -> bool:
-        """Handle the `error` with which a node rejected `call`. Return whether to resend the call
-        immediately.
-        """
+        """Return whether to resend `call` immediately."""
         self._log.debug("%s rejected %s: %s", link.address, call.request, code_name(error.code))
         route = call.route
         if route.target is link:

@@ -53,7 +53,7 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """The connection to one node. Requests can be in flight only while it is READY."""
+    """Requests can be in flight only while the link is READY."""
 
     __slots__ = (
         "address",

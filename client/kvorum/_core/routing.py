@@ -1,9 +1,8 @@
 """Find the groups that store a key, a key range or the keys of a txn.
 
-Each key is hashed to a 64-bit number, its token (see `kvorum_proto.wire.tokens`). The nodes send
-the client a partition table, which maps ranges of tokens to groups. That mapping never changes, so
-the table never becomes stale. Only the nodes that store a group change, which `directory.py`
-tracks.
+The nodes send the client a partition table, which maps ranges of tokens (see
+`kvorum_proto.wire.tokens`) to groups. That mapping never changes, so the table never becomes stale.
+Only the nodes that store a group change, which `directory.py` tracks.
 """
 
 from bisect import bisect_right
@@ -18,7 +17,7 @@ CATALOG_GROUP = 0
 
 def share_a_tag(start: bytes, range_end: bytes) -> bool:
     """Return whether all keys in `[start, range_end)` start with the same prefix, and that prefix
-    contains a hash tag (text in braces, such as `{42}`). Such keys are all in the same partition.
+    contains a tag.
 
     >>> share_a_tag(b"user/{42}", b"user/{42~"), share_a_tag(b"user/{42}/a", b"user/{42}/c")
     (True, True)
@@ -66,9 +65,8 @@ def has_wide_range(txn: wire.Txn) -> bool:
 
 
 class RoutingTable:
-    """An immutable table that maps ranges of key hashes to partitions. The constructor raises
-    `InvalidRequest` if the ranges have a gap or an overlap.
-    """
+    """An immutable partition table. The constructor raises `InvalidRequest` if the ranges have a
+    gap or an overlap."""
 
     __slots__ = ("_firsts", "_groups", "_single")
 

@@ -1,8 +1,7 @@
 """Decide which nodes serve the watches of a client. This module does no I/O.
 
-A watch has one feed for each group that stores keys of its range (see `subscriptions`). The client
-opens at most one watch stream to each node, and a stream can carry many feeds. A feed is always in
-exactly one of these states:
+The client opens at most one watch stream to each node, and a stream can carry many feeds (see
+`subscriptions`). A feed is always in exactly one of these states:
 
 - assigned to a stream;
 - waiting to be assigned to a stream;
@@ -77,7 +76,7 @@ RETRYABLE_CODES = frozenset(
 
 
 class WatchRegistry:
-    """All watches of a client. Not thread-safe; belongs to one event loop."""
+    """Not thread-safe; belongs to one event loop."""
 
     def __init__(
         self,

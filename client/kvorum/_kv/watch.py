@@ -1,4 +1,4 @@
-"""The public `Watch` class, an iterator over the changes to a key or a key range.
+"""The public `Watch` class.
 
 The client, not the serving node, chooses the start revision of a watch. Any node can therefore
 resume the watch after a failure. If the application gives no start revision, the client reads the

@@ -1,4 +1,4 @@
-"""The internal client and the shared state of recipes (locks, elections, queues and so on)."""
+"""The internal client and the shared state of recipes."""
 
 import asyncio
 from typing import TYPE_CHECKING
@@ -32,7 +32,7 @@ class UpdateTurn:
 
 
 class RecipeClient(KeyValue):
-    """The client that recipes use. It also renews their leases and stores their shared state."""
+    """A client that also renews the leases of recipes."""
 
     def __init__(self, caller: Caller) -> None:
         super().__init__(caller)

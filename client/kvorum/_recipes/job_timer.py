@@ -1,9 +1,9 @@
-"""The timeout of `Queue.take`, which waits for a job and claims it (see `job_claims`).
+"""The timeout of `Queue.take` (see `job_claims`).
 
 Like `wait_timeout`, it starts only when the take has to wait. It differs in two ways:
 
-- It never interrupts a claim, the txn that assigns a job to the consumer. That txn increments
-  the job's delivery count, so the job could use up a delivery without being processed.
+- It never interrupts a claim. A claim increments the job's delivery count, so the job could use
+  up a delivery without being processed.
 - Consumers read without waiting for transactions, so they may not see a job whose transaction has
   already committed. The timer therefore confirms that there is no job before it expires.
 """

@@ -4,10 +4,10 @@
 client can acquire the lock (see `_kv.guard`). A process that pauses for longer than `ttl` may keep
 acting after the expiry, so every holder also gets a fencing token (see `fencing.py`).
 
-A `Lock` is a name and its options. Each acquisition is a *hold* with its own state (see `hold`).
-Threads and tasks can share a `Lock`, so each call must first find the hold that it refers to. The
-invariant is that a caller whose hold was lost never gets the token of its successor, and never
-releases the successor's hold. The first rule that applies to a caller decides:
+A `Lock` is a name and its options. Each hold has its own state (see `hold`). Threads and tasks can
+share a `Lock`, so each call must first find the hold that it refers to. The invariant is that a
+caller whose hold was lost never gets the token of its successor, and never releases the successor's
+hold. The first rule that applies to a caller decides:
 
 1. It *owns* a hold if it runs in the generator that acquired the hold, or in the same thread or
    task with a context that records the hold. Only an owner can re-enter, and gets True from

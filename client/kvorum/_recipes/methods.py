@@ -1,4 +1,4 @@
-"""The methods of `AsyncClient` that create locks, elections, queues and other recipes."""
+"""The methods of `AsyncClient` that create recipes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

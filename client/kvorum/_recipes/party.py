@@ -1,4 +1,4 @@
-"""Parties: groups of live clients, for service discovery and similar uses.
+"""Parties: groups of live clients.
 
 Each member of a party has a key with its own lease. The key stores a value that all clients can
 read, such as the member's address.

@@ -3,9 +3,9 @@
 Recipe keys start with a zero byte, so users cannot reach them by accident. For example, the keys of
 the lock "nightly" start with `00 "lock" 00 {nightly} 00`, where `00` is a zero byte.
 
-The part in braces is a hash tag: keys with the same tag are stored in the same partition. A name
-that already contains a tag keeps it. For example, `lock("{user/7}/edit")` is in the same partition
-as all other keys with the tag `{user/7}`, so one txn can use both.
+The part in braces is a tag. A name that already contains a tag keeps it. For example,
+`lock("{user/7}/edit")` is in the same partition as all other keys with the tag `{user/7}`, so one
+txn can use both.
 """
 
 from kvorum._errors import InvalidRequest
@@ -17,7 +17,7 @@ NAME_BYTES_MAX = 1024
 
 
 def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
-    """Return the key prefix of a lock, queue or similar object. `namespace` is prepended to `name`.
+    """Return the key prefix of a recipe. `namespace` is prepended to `name`.
 
     >>> recipe_prefix("lock", "nightly"), recipe_prefix("lock", "{user/7}/edit")
     (b'\\x00lock\\x00{nightly}\\x00', b'\\x00lock\\x00{user/7}/edit\\x00')

@@ -1,7 +1,4 @@
-"""The sequential puts with which a transaction appends jobs to queues.
-
-A sequential put makes the node append an increasing suffix to its key.
-"""
+"""The sequential puts with which a transaction appends jobs to queues."""
 
 import asyncio
 from collections.abc import Iterable

@@ -1,8 +1,7 @@
 """The client's side of a two-phase commit, as a state machine without I/O.
 
-One of the groups in a transaction is chosen as the primary, which records the outcome. First, the
-client asks every other group to prepare. Such a group validates the transaction's reads, and locks
-the keys that were read or will be written.
+First, the client asks every group of the transaction except the primary to prepare. Such a group
+validates the transaction's reads, and locks the keys that were read or will be written.
 
 Then the client asks the primary to commit. The primary validates its reads and applies its writes
 in one step, which is the commit point. Any failure before the client sends that request aborts the

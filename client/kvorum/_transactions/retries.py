@@ -1,7 +1,7 @@
 """Schedule the next attempt of a transaction after a conflict.
 
 The first retries wait for a random delay. Before later retries, the client reserves the
-transaction's keys: it queues for them, and competing writers then wait for a limited time.
+transaction's keys (see `reservation`).
 """
 
 import asyncio
@@ -37,7 +37,7 @@ itself by writing a reserved key outside the transaction.
 
 
 class Retries:
-    """Schedules the retries of one transaction. Call `close` after the last attempt."""
+    """Call `close` after the last attempt."""
 
     def __init__(self, caller: Caller, timeout: float, *, may_reserve: bool = True) -> None:
         self.budget = CommitBudget(timeout)

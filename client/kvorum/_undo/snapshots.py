@@ -1,8 +1,7 @@
 """Read a range in a state that contains only whole transactions.
 
-The groups of a transaction apply its writes at different moments, so one revision per group (a
-*cut*) can split it. Such a transaction had committed, and is completed by reading its remaining
-keys at later revisions.
+A transaction that a cut splits had committed, and is completed by reading its remaining keys at
+later revisions.
 """
 
 import math
