@@ -9,9 +9,7 @@ FILE_BYTES_MAX = 64 * 1024
 
 
 def read_password_file(path: str | os.PathLike[str]) -> str:
-    """Return the password that is stored in the file at `path`. Raise ValueError, naming the file,
-    if it is unreadable, is empty or has several lines.
-    """
+    """Raise ValueError, naming the file, if it is unreadable, is empty or has several lines."""
     name = os.fspath(path)
     try:
         with open(expand_home(name, lambda _: None), "rb") as file:

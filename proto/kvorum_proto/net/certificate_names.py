@@ -29,11 +29,8 @@ class Names:
 
 @dataclass(frozen=True, slots=True)
 class SanPattern:
-    """A pattern that extracts a user name from a certificate's subject alternative name (SAN).
-
-    The SAN must be of type ``kind``, and the user name is the text between ``prefix`` and
-    ``suffix``.
-    """
+    """The SAN must be of type ``kind``, and the user name is the text between ``prefix`` and
+    ``suffix``."""
 
     kind: str
     prefix: str
@@ -108,8 +105,8 @@ def node_host(name: str) -> str:
 def names_in(certificate: Mapping[str, Any] | None, patterns: Sequence[SanPattern] = ()) -> Names:
     """Return the node name or user name in `certificate`, a result of ``getpeercert()``.
 
-    `patterns` describe how to extract a user name from a subject alternative name. The first
-    pattern that matches is used. If none matches, the user name is the certificate's common name.
+    The first of `patterns` that matches is used. If none matches, the user name is the
+    certificate's common name.
 
     >>> names_in({"subjectAltName": (("DNS", "db1"), ("DNS", "n1.node.kvorum.internal"))})
     Names(node='n1', user='')

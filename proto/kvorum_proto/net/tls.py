@@ -63,7 +63,7 @@ class TlsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """The paths of the PEM files for TLS.
+    """The paths of the PEM files.
 
     `ca` verifies peers; if empty, the system's CAs are used. `certificate` and `key` identify this
     program and are optional for a client.
@@ -93,7 +93,7 @@ class _Loaded:
 
 
 class Tls:
-    """Holds the client and server ``SSLContext``, and reloads them when the PEM files change.
+    """Holds the client and server ``SSLContext``.
 
     If changed files are invalid, the previous contexts stay in use and ``warn`` is called once
     for each new error.
@@ -105,7 +105,7 @@ class Tls:
         warn: Callable[[str], object] = lambda _: None,
         check: Callable[[ssl.SSLContext, ssl.SSLContext], None] | None = None,
     ) -> None:
-        """Load the TLS certificate, key and CA files. Raise TlsError if one of them is unusable.
+        """Load `files`. Raise TlsError if one of them is unusable.
 
         ``check`` receives the client and server contexts and raises TlsError to reject them.
         """

@@ -10,11 +10,9 @@
     lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)
                [owner (8)  [remaining (8)]]
 
-Sizes are in bytes, and integers are big-endian. The ``ending`` flag marks a lease that has expired
-or was revoked, but still has keys to delete. The ``private`` flag marks a lease that was created
-for a single key with a TTL. ``owner`` is the numeric id of the lease's user. ``remaining`` is the
-time until the lease expires in milliseconds, or 0 for its full TTL. Only archives have this
-field.
+Sizes are in bytes, and integers are big-endian. ``ending`` and ``private`` mark ending and
+private leases. ``owner`` is the numeric id of the lease's user. ``remaining`` is the time until
+the lease expires in milliseconds, or 0 for its full TTL. Only archives have this field.
 
 The file starts with one HEADER block (a ``BackupHeader``). Each group then has one GROUP block
 (a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks. A LEASES or ITEMS
@@ -79,7 +77,7 @@ TIMED_LEASE = struct.Struct(">qq??Qq")
 
 
 class BlockKind(IntEnum):
-    """The type of a block in a backup file. The values are stored, so never renumber them."""
+    """The values are stored, so never renumber them."""
 
     HEADER = 1
     GROUP = 2
@@ -210,7 +208,7 @@ class ItemsBlock:
 def encode_item(
     key: bytes, value: bytes, create_revision: int, mod_revision: int, version: int, lease: int
 ) -> bytes:
-    """Encode a key with its value and metadata for an ITEMS block of a backup file.
+    """Encode one record of an ITEMS block.
 
     >>> block = ItemsBlock("a.kvb", 0, 1, encode_item(b"k", b"v", 2, 3, 2, 0))
     >>> list(block.items())
@@ -228,7 +226,7 @@ def encode_lease(
     owner: int | None = None,
     remaining_ms: int | None = None,
 ) -> bytes:
-    """Return the binary record that represents one lease in a backup file.
+    """Encode one record of a LEASES block.
 
     >>> LeasesBlock("a.kvb", 0, 1, encode_lease(5, 1000, False, True)).leases()[0][:4]
     (5, 1000, False, True)
@@ -262,7 +260,7 @@ def etcd_padding(size_bytes: int) -> bytes:
 
 
 def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
-    """Return the digest of a backup file block, which also covers the digest of the previous block.
+    """Return the digest of a block. `before` is the previous digest.
 
     BLAKE2b needs no dependency in the client, is cheap compared with processing the items, and
     makes accidental collisions negligible, unlike a 32-bit CRC.
@@ -570,10 +568,10 @@ class BackupContents:
 def verify_backup(
     file: BinaryIO, name: str, progress: Callable[[BackupReader], None] | None = None
 ) -> BackupContents:
-    """Verify a whole backup file, and return a summary of its contents. The `progress` callback is
-    called after each block between the header and the trailer.
+    """Verify the whole `file`, and call `progress` after each block between the header and the
+    trailer.
 
-    Raise NotABackup, NewerBackup or CorruptBackup if it is invalid.
+    Raise NotABackup, NewerBackup or CorruptBackup if the file is invalid.
     """
     reader = BackupReader(file, name)
     groups = []

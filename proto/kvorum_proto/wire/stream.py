@@ -94,7 +94,7 @@ class TlsNotSupported(StreamBroken):
 
 
 class Stream(asyncio.Protocol):
-    """One end of a TCP or TLS connection that carries length-prefixed frames.
+    """One end of a stream.
 
     On the connecting side, `preamble` is the line that the peer must send before its first frame.
     One task may read while another writes. Writes block only when more than UNSENT_BYTES_MAX are
@@ -468,9 +468,7 @@ async def _connect(
     server_name: str,
     on_connect: Callable[[], None] = lambda: None,
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """Connect to `address` (``host:port``), with TLS if `tls` is given. Raise StreamBroken if the
-    connection fails or the server's certificate is rejected.
-    """
+    """Raise StreamBroken if the connection fails or the server's certificate is rejected."""
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     security: dict[str, Any] = {}

@@ -12,8 +12,8 @@ TICKET_BYTES = 8
 def ticket_of(number: bytes) -> bytes:
     """Return the ticket of the transaction whose `TransactionId` has this `number`.
 
-    A ticket identifies the transaction's reservation in a leader's lock queue. Each retry has a new
-    number. If that number begins with the same ticket, the retry keeps the reservation.
+    Each retry has a new number. If that number begins with the same ticket, the retry keeps the
+    transaction's reservation.
     """
     return number[:TICKET_BYTES]
 
