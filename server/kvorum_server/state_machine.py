@@ -1,10 +1,10 @@
 """The interface between a replica and its state machine.
 
 A state machine is a deterministic function of its log. ``apply`` sees only the entry and the rows
-written by earlier entries; the entry's timestamp is its only clock. It writes rows to a buffer, the
-overlay. After each turn, the ReplicaManager writes the overlay of all groups, including
-their applied indexes, to the engine. In-memory tables such as sessions are rebuilt from rows on
-construction, so the snapshot of a group consists only of its rows.
+written by earlier entries; the entry's timestamp is its only clock. It writes rows to the overlay.
+After each turn, the ReplicaManager writes the overlay of all groups, including their applied
+indexes, to the engine. In-memory tables such as sessions are rebuilt from rows on construction, so
+the snapshot of a group consists only of its rows.
 
 An expected rejection is an ordinary result. Any exception that escapes ``apply`` stops the node.
 """
@@ -152,8 +152,6 @@ class RunningPrefetch(Protocol):
 
 
 class StateMachine(Protocol):
-    """One replica's state, which changes only by applying committed entries."""
-
     config: Config
     """The node's options, with the cluster limits as of the last applied entry."""
 

@@ -15,8 +15,7 @@ ADDRESSES_MAX = 10_000
 
 
 class Attempts:
-    """Rate-limits logins by counting the failed ones per client address. In all methods, ``now`` is
-    monotonic time in seconds.
+    """In all methods, ``now`` is monotonic time in seconds.
 
     >>> attempts = Attempts()
     >>> for _ in range(FAILURES_MAX):

@@ -45,8 +45,6 @@ RECENT_MAX = 50_000
 
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
-    """An audit record of a request that was executed or rejected."""
-
     connection: int
     """The node's id for the client's stream, from which it looks up the sender's address."""
     user: int

@@ -40,9 +40,7 @@ BUSY_RETRY_MS = 10_000
 
 
 class BackupService:
-    """Serves ``Cluster.Backup`` on the event loop.
-
-    The constructor takes these callbacks:
+    """The constructor takes these callbacks:
 
     - `header` returns the backup header that describes the cluster, or None if the node has not
       joined a cluster.

@@ -1,4 +1,4 @@
-"""Builds and caches the *hello*, the handshake message that a node sends to its clients.
+"""Builds and caches the hello that a node sends to its clients.
 
 The hello contains the cluster id, the node's identity and the partition table, which lists the
 replicas and the leader of each partition. Every node knows the replicas of all partitions, but

@@ -34,8 +34,6 @@ Connection: TypeAlias = int | str
 
 
 class InFlight:
-    """The number and total size of unanswered requests."""
-
     def __init__(self) -> None:
         self.requests = 0
         self.size_bytes = 0

@@ -50,8 +50,7 @@ LOG_OVERRUN = 2
 
 
 class ConsensusCore:
-    """One replica of a group. It holds the term, vote, log and commit index, which are kept when
-    the replica changes its role.
+    """The term, vote, log and commit index are kept when the replica changes its role.
 
                      timeout: pre-vote          quorum of votes, all durable
         Follower ------------------> Candidate -----------------------------> Leader
@@ -59,8 +58,8 @@ class ConsensusCore:
            |   +-- lost, leader found --+   +-+ pre-vote won: next term         |
            +--------------- higher term, quorum lost, or removed ---------------+
 
-    ``state`` is one of these three roles and holds the role-specific data. A *learner* is a
-    follower without a vote. ``Voter`` decides which candidate gets this replica's vote.
+    ``state`` is one of these three roles and holds the role-specific data. ``Voter`` decides which
+    candidate gets this replica's vote.
     """
 
     disk_full: bool
@@ -418,10 +417,9 @@ class ConsensusCore:
         return True
 
     def lose_state(self) -> None:
-        """Record that this replica's state machine data is lost or corrupt, and stop leading or
-        campaigning.
+        """Record that this replica's state is lost or corrupt, and stop leading or campaigning.
 
-        The replica applies no log entries until its data has been restored from a snapshot.
+        The replica applies no log entries until its state has been restored from a snapshot.
         """
         self.rebuilding = True
         self.step_down()

@@ -31,9 +31,7 @@ if TYPE_CHECKING:
 
 
 class Elections(Protocol):
-    """The parts of a leader election that differ between Raft and Multi-Paxos. Implementations are
-    stateless.
-    """
+    """The protocol-specific steps. Implementations are stateless."""
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
         """Return the term that `replica` must use for its next election, given its current `term`.
@@ -110,8 +108,8 @@ class Voter:
         core.send_after_sync(source, self.elections.vote(core.log, core.term))
 
     def should_ignore(self, request: VoteRequest) -> bool:
-        """Return whether to ignore the vote request `request`, because this replica's current
-        leader is still active.
+        """Return whether to ignore `request`, because this replica's current leader is still
+        active.
         """
         # The leader itself requests the election for a leadership transfer, so an active leader is
         # not a reason to ignore that election.
@@ -176,8 +174,8 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica, which has lost its state machine data but not its log,
-        should campaign after rejecting the pre-vote `request` from `source`.
+        """Return whether this replica, which has lost its state but not its log, should campaign
+        after rejecting the pre-vote `request` from `source`.
 
         Such a replica cannot serve clients, but it may have the only log that can win an election.
         As the leader, it can copy that log to `source`. It therefore campaigns if `source` is a

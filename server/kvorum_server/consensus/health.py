@@ -1,5 +1,5 @@
 """A leader's view of the health of its group: which replicas respond, which have free disk space,
-and which have lost their state machine data.
+and which have lost their state.
 
 The information comes from the followers' responses and is valid for one term only.
 """
@@ -56,8 +56,8 @@ class ReplicaHealth:
         )
 
     def with_state(self) -> set[ReplicaId]:
-        """Return the ids of the replicas that have not lost their state machine data, possibly
-        including the leader.
+        """Return the ids of the replicas that have not lost their state, possibly including the
+        leader.
 
         A follower is included only after it has reported an intact state in a heartbeat response.
         """

@@ -115,10 +115,10 @@ class Leader:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether this leader may have work at the next timer tick, apart from periodic heartbeats.
+        """Whether this leader may have work at the next tick, apart from periodic heartbeats.
 
-        That work is transferring leadership, confirming leadership for linearizable reads
-        (ReadIndex), or sending the commit index to a follower.
+        That work is transferring leadership, running a read round, or sending the commit index to a
+        follower.
         """
         core = self.core
         if self.transferee is not None or core.rebuilding or self._not_contacted:
@@ -170,8 +170,8 @@ class Leader:
         return all(progress.matched == last for progress in self.followers.values())
 
     def _try_transfer_leadership(self) -> bool:
-        """Try to transfer leadership to another voter, because this leader has lost its state
-        machine data. Return False if this leader should give up and step down.
+        """Try to transfer leadership to another voter, because this leader has lost its state.
+        Return False if this leader should give up and step down.
         """
         core = self.core
         timeout = core.config.election_ticks_max
@@ -222,8 +222,8 @@ class Leader:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRejection:
-        """Append a log entry that changes the group's membership to `configuration`. Return the new
-        entry, or a ProposeRejection if the membership cannot be changed now.
+        """Append a log entry that changes the group's membership to `configuration`. Reject the
+        change if the membership cannot be changed now.
         """
         core = self.core
         if self.transferee is not None or core.rebuilding:
@@ -280,7 +280,7 @@ class Leader:
 
     def has_work(self) -> bool:
         """Return whether the leader has anything to send now: log entries, a newer commit index, or
-        heartbeats that confirm leadership for queued reads.
+        a read round for queued reads.
         """
         if self._may_serve_reads() and self.core.reads.can_start():
             return True
@@ -353,9 +353,8 @@ class Leader:
         self._replication_due = True
 
     def _can_send(self, progress: Progress) -> bool:
-        """Return whether an append request can be sent to the follower that `progress` tracks.
-        There must be new entries, or its log position must need probing. The limit on requests in
-        flight must also allow it.
+        """Return whether an append request can be sent to the follower. There must be new entries,
+        or its log position must need probing. The limit on requests in flight must also allow it.
         """
         if self.withholds_from(progress):
             return False
@@ -491,8 +490,8 @@ class Leader:
     def _handle_heartbeat_response(
         self, source: ReplicaId, progress: Progress, response: HeartbeatResponse
     ) -> None:
-        """Record a heartbeat response from the follower `source`, and resume replication to that
-        follower in case an earlier message was lost.
+        """Record `response`, and resume replication to `source` in case an earlier message was
+        lost.
         """
         core = self.core
         progress.sent_at = response.sent_at
@@ -567,8 +566,8 @@ class Leader:
             progress.round_started_at = progress.sent_at
 
     def _send_round_to_fastest(self) -> None:
-        """Send heartbeats to confirm leadership for pending reads (ReadIndex). To save work,
-        contact only the followers that formed the quorum for the previous reads, if possible.
+        """Send the read round's heartbeats. To save work, contact only the followers that formed
+        the quorum for the previous reads, if possible.
         """
         core = self.core
         targets = core.reads.confirmers - core.disconnected
@@ -582,9 +581,7 @@ class Leader:
                 self._not_contacted.add(replica)
 
     def _confirm_round(self) -> None:
-        """Complete the current round of heartbeats if a quorum has responded to it. The
-        linearizable reads that waited for the round may then be served.
-        """
+        """Complete the read round if a quorum has responded to it."""
         core = self.core
         was_in_flight = core.reads.round is not NO_ROUND
         # Save the requests first, because `confirmed` resets them when it ends the round.

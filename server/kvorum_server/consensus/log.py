@@ -41,10 +41,7 @@ class _PendingWrite:
 
 
 class Log:
-    """A replica's in-memory log. It also tracks which entries have been written to disk, and which
-    of those have been synced.
-
-    Four indexes divide the log:
+    """Four indexes divide the log:
 
         start_index  the last entry that compaction has dropped from memory, initially 0
         durable      the last entry whose fsync has completed
@@ -131,9 +128,7 @@ class Log:
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
-        """Return the snapshot metadata for the point at which this log starts: the index, term,
-        timestamp and group membership of the last compacted entry.
-        """
+        """Return the index, term, timestamp and group membership of the last compacted entry."""
         return SnapshotMeta(
             self.start_index, self.start_term, self.start_stamp, self._configurations[0][1]
         )

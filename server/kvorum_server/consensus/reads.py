@@ -25,9 +25,8 @@ from kvorum_server.types import (
 class ReadRounds:
     """One replica's read rounds, across all terms since the process started.
 
-    A *round* is one confirmation of the leadership. At most one is in flight, and the reads that
-    arrive during it share the next round. Every heartbeat carries the current round, so a lost
-    heartbeat only delays the round.
+    At most one is in flight, and the reads that arrive during it share the next round. Every
+    heartbeat carries the current round, so a lost heartbeat only delays the round.
     """
 
     boot: int

@@ -31,10 +31,8 @@ class RateDecision(enum.Enum):
 
 
 class RateLimit:
-    """Limits the DNS queries per second, both in total and per source network.
-
-    The counts are reset at the start of each second, so a burst that spans a reset can reach twice
-    the limit. The ``now`` arguments are monotonic time in seconds.
+    """The counts are reset at the start of each second, so a burst that spans a reset can reach
+    twice the limit. The ``now`` arguments are monotonic time in seconds.
 
     >>> limit = RateLimit(total_max=100, network_max=1)
     >>> [limit.admit("10.0.0.1", 7.0 + step).name for step in (0.0, 0.1, 0.2, 1.0)]
@@ -76,8 +74,7 @@ class RateLimit:
 
 
 def network_of(source: str) -> str:
-    """Return the IPv4 /24 or IPv6 /56 network of the address `source`. All addresses in one network
-    share a rate limit.
+    """Return the IPv4 /24 or IPv6 /56 network of the address `source`.
 
     >>> network_of("192.0.2.77"), network_of("::ffff:192.0.2.77"), network_of("2001:db8:0:1234::1")
     ('192.0.2', '192.0.2', '2001:0db8:0000:12')

@@ -31,8 +31,8 @@ class DiscoveryIncomplete(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The result of DNS discovery: the initial nodes of a new cluster, or the addresses of the
-    members through which to join an existing one.
+    """The initial nodes of a new cluster, or the addresses of the members through which to join an
+    existing one.
     """
 
     initial_cluster: InitialCluster | None = None
@@ -45,8 +45,8 @@ class Found:
 
 
 async def find_cluster(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found | None:
-    """Wait until DNS discovery finds a cluster to join or create, and return the result. Return
-    None if the process receives a stop signal first.
+    """Wait until DNS discovery finds a cluster to join or create. Return None if the process
+    receives a stop signal first.
 
     Nodes and DNS records may appear in any order. The lookup is retried every second, and each new
     reason for waiting is logged once.

@@ -65,10 +65,8 @@ def streaming_of(name: str) -> tuple[bool, bool]:
 
 
 class EtcdApi:
-    """Serves etcd's API on one node.
-
-    The ``methods`` attribute maps names such as ``etcdserverpb.KV/Range`` to their implementations.
-    ``grpc_methods`` offers the methods to the gRPC server, keyed by request path.
+    """The ``methods`` attribute maps names such as ``etcdserverpb.KV/Range`` to their
+    implementations. ``grpc_methods`` offers the methods to the gRPC server, keyed by request path.
     """
 
     def __init__(

@@ -26,7 +26,7 @@ from kvorum_server.transport.status import Status
 
 
 class KvService:
-    """Serves the ``KV`` methods. The lock and election services also call them."""
+    """The lock and election services also call these methods."""
 
     def __init__(self, config: Config, reclaims: ReclaimService) -> None:
         self._reclaims = reclaims

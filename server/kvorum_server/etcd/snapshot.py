@@ -23,8 +23,6 @@ async def serve_snapshot(context: Context) -> None:
 
 
 class SnapshotStream:
-    """A backup file whose bytes are sent as the responses of one call."""
-
     def __init__(self, context: Context) -> None:
         self._context = context
         self._unsent = bytearray()

@@ -85,8 +85,6 @@ class StreamLimit:
 
 
 class Limits:
-    """One node's limits on the calls that its gateway serves: unary calls, scans and watches."""
-
     def __init__(self, config: Config) -> None:
         self._calls_max = config.pending_commands_max
         self._waiting: dict[str, dict[asyncio.Future[bool], int]] = {}

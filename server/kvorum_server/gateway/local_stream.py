@@ -13,7 +13,7 @@ from kvorum_server.transport.status import Status
 
 
 class LocalStream:
-    """An in-process ``KV/Session`` or ``KV/Watch`` stream from the gateway to its own node.
+    """An in-process ``KV/Session`` or ``KV/Watch`` stream.
 
     It implements the client library's ``Dialled`` and ``DirectStream`` (``_io/channel.py``).
     """

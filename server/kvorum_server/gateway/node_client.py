@@ -81,9 +81,7 @@ class ForwardingCaller(Caller):
 
 
 class NodeClient(AsyncClient):
-    """Sends requests to the cluster on behalf of one user. It opens connections with `dial`, and
-    ignores environment variables.
-    """
+    """Opens connections with `dial`, and ignores environment variables."""
 
     _variables: Mapping[str, str] = {}
 

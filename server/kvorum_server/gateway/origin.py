@@ -30,7 +30,7 @@ def parse_origin(origin: str) -> tuple[str, str]:
 
 @contextlib.contextmanager
 def on_behalf_of(origin: str) -> Iterator[None]:
-    """Tag the requests sent in this block with the client address `origin`, for the audit log.
+    """Tag the requests sent in this block with `origin`.
 
     Tasks that are started in the block inherit the address.
     """

@@ -120,11 +120,7 @@ class Subscriber(Protocol):
 
 
 class Position:
-    """The progress of a watch in one partition.
-
-    All events before ``revision`` have been delivered. ``seen`` is the number of delivered events
-    that have exactly that revision.
-    """
+    """All events before ``revision``, and ``seen`` events of that revision, are delivered."""
 
     def __init__(self, group: int, revision: int) -> None:
         self.group = group

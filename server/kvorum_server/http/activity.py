@@ -13,10 +13,7 @@ SLOW_QUANTILE = 0.99
 
 
 class ActivityLog:
-    """Records request rates and latencies per interval, for the dashboard.
-
-    Call ``update`` more than once per interval. ``now`` is monotonic time in seconds.
-    """
+    """Call ``update`` more than once per interval. ``now`` is monotonic time in seconds."""
 
     def __init__(self, instruments: Instruments, now: float) -> None:
         self._instruments = instruments

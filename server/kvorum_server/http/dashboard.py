@@ -61,10 +61,7 @@ ApiHandler = Callable[[web.Request, AsyncClient], Awaitable[Json]]
 
 
 class Dashboard:
-    """Serves the dashboard's page, login and JSON API.
-
-    ``hosts`` returns the host names at which the page may be opened.
-    """
+    """``hosts`` returns the host names at which the page may be opened."""
 
     def __init__(
         self,

@@ -92,10 +92,8 @@ JSON_OVERHEAD_BYTES: Final = 64 << 10
 
 
 class JsonGateway:
-    """Serves etcd's API as JSON over HTTP, and authorizes each request.
-
-    `checks` returns the readiness results that ``/health`` reports. `hosts` returns the host names
-    that are allowed in the Host header of a browser's request.
+    """`checks` returns the readiness results that ``/health`` reports. `hosts` returns the host
+    names that are allowed in the Host header of a browser's request.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """The formats in which a partition's data is stored in the storage engine.
 
-The data is divided into tables of *rows*, which are key-value pairs. Each line below shows a table,
-the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an optional one::
+The data is divided into tables of rows. Each line below shows a table, the key of its rows and
+their value. ``*`` marks a repeated part, and ``?`` an optional one::
 
     current   escaped key             -> version | summary
     large     escaped key             -> version
@@ -28,8 +28,7 @@ From feature level 7, private leases have three tables of their own (see ``sessi
 Terms in the list above:
 
 * An *escaped key* is a user's key, encoded so that a suffix does not change its sort order.
-* An *entry* is a log entry, and a *stamp* is its timestamp in milliseconds. *Last revision* is the
-  highest revision that an entry created.
+* *Last revision* is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
 * A *trailer* holds the wall-clock time and the authors of an entry (see ``versions/timeline.py``),
@@ -49,12 +48,8 @@ Terms in the list above:
 * A *digest* is a hash of a command. It detects the reuse of a request id for a different command.
 * ``Prepare``, ``Phase`` and ``MetaRow`` are the types that hold a prepared transaction, the
   progress of a three-phase commit, and the partition's metadata.
-* A lease is *ending* if it has expired or was revoked. It is *private* if the server created it for
-  a single put with a TTL.
 * A *period* is a stamp divided by ``request_id_retention_ms``, until that limit is raised (see
   ``RequestIds.set_limits``).
-* *not_after* is a transaction's commit deadline, and its *primary* is the group that decides
-  its outcome.
 * The *cleanup cursor* records how far compacted history has been deleted.
 
 A current row and its event contain identical copies of the version, unless the row is a summary. A

@@ -1,10 +1,10 @@
 """Authenticates and authorizes requests against the node's replica of the catalog.
 
 An isolated replica may miss that a permission was revoked. With auth enabled, the node therefore
-rejects requests after ``STALE_MS_MAX`` without contact with the catalog's leader. Its accounts
-(users, roles and auth settings) are then *stale*. The node still serves status requests and calls
-that need only a login. It also serves stale reads of groups that have not changed since then, which
-reveal only data that the user could already read.
+rejects requests after ``STALE_MS_MAX`` without contact with the catalog's leader. Its accounts are
+then *stale*. The node still serves status requests and calls that need only a login. It also serves
+stale reads of groups that have not changed since then, which reveal only data that the user could
+already read.
 
 An isolated replica may also miss a new user, password or grant. A rejection that may be due to
 outdated accounts therefore has the retryable code UNAVAILABLE. The exception is a request that a
@@ -70,8 +70,8 @@ UNLIMITED = Permissions.of([RESCUE_ROLE])
 
 
 class Access:
-    """One node's access checks. With `requires_tls`, requests are rejected until the node has
-    learned whether auth is enabled.
+    """With `requires_tls`, requests are rejected until the node has learned whether auth is
+    enabled.
     """
 
     def __init__(

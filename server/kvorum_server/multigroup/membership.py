@@ -82,7 +82,7 @@ class SecretSource(Protocol):
 
 
 class MembershipManager:
-    """The membership changes of one node. `peers` is the set of connected nodes."""
+    """`peers` is the set of connected nodes."""
 
     def __init__(
         self,

@@ -11,11 +11,8 @@ COMMANDS_MAX = 256
 
 
 def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> bool:
-    """Queue commands that close the sessions and revoke the leases of removed users.
-
-    Each call queues a limited number of commands in each partition that this node leads. Return
-    whether more may remain. The leases of a user that was removed with ``keep_leases`` are left to
-    expire.
+    """Queue a limited number of commands in each partition that this node leads. Return whether
+    more may remain. The leases of a user that was removed with ``keep_leases`` are left to expire.
     """
     machines = [
         (replica, replica.machine)

@@ -80,8 +80,8 @@ class ConnectionWatches:
 
 
 class WatchManager:
-    """The client watches of one node, served from the applied state of leaders and followers alike.
-    `replicas` is not copied, so later changes are visible.
+    """Serves watches from the applied state of leaders and followers alike. `replicas` is not
+    copied, so later changes are visible.
     """
 
     def __init__(

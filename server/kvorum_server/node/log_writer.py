@@ -23,9 +23,9 @@ PROBE_SECONDS: Final = 5.0
 
 
 class LogWriter:
-    """Writes records to the write-ahead log. `sync` starts a sync and calls its argument on
-    completion. `appended` receives the sequence number of the newest durable write. `disk_full`
-    receives the error message and the number of waiting writes.
+    """`sync` starts a sync and calls its argument on completion. `appended` receives the sequence
+    number of the newest durable write. `disk_full` receives the error message and the number of
+    waiting writes.
     """
 
     def __init__(
@@ -83,8 +83,7 @@ class LogWriter:
 
     def tick(self, now: float) -> None:
         """Retry the appends that found the disk full, or sync to delete or preallocate segments. If
-        the log is idle, write a claim (a record that marks the earlier ones as durable) or test the
-        disk (see ``PROBE_SECONDS``).
+        the log is idle, write a claim or test the disk (see ``PROBE_SECONDS``).
         """
         if self._was_busy:
             self._was_busy = False

@@ -122,9 +122,7 @@ class Driver(Protocol):
 
 
 class NodeCore:
-    """Connects a node's replicas to its open log and engine, and to its peers and clients. `now` is
-    always monotonic time in seconds.
-    """
+    """`now` is always monotonic time in seconds."""
 
     def __init__(
         self,

@@ -1,5 +1,5 @@
-"""Opens a node's RocksDB database (its *state*), and replaces the database if it is corrupt but the
-write-ahead log is intact.
+"""Opens a node's RocksDB database, and replaces the database if it is corrupt but the write-ahead
+log is intact.
 
 The database is derived from the log, so a node that loses the database keeps its identity, log and
 vote. The corrupt database is moved to a quarantine directory and is never deleted. The node then

@@ -91,8 +91,8 @@ def force_new_cluster(
     donors: Sequence[Path] = (),
     may_lose_rows: bool = False,
 ) -> str:
-    """Turn the stopped node in the data directory `data` into the only member of a new cluster.
-    Return instructions for the operator.
+    """Turn the stopped node in `data` into the only member of a new cluster. Return instructions
+    for the operator.
 
     Each partition's revision counter is raised to at least `revision`.
 
@@ -378,7 +378,7 @@ def recovery(
 
 
 def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
-    """Return a copy of the bootstrap record `old` with a new cluster id.
+    """Return a copy of `old` with a new cluster id.
 
     The new id keeps the two clusters apart if the other nodes return and elect their own leader.
     The surviving node rejects the old cluster's peers and clients, and old nodes can rejoin only

@@ -158,7 +158,7 @@ def _token_warning(revision_min: int) -> str:
 
 
 def restore(wanted: Restore, report: Report) -> dict[str, object]:
-    """Create a node's data directory from a backup file. Return a summary of the restored data.
+    """Restore the backup, and return a summary of the restored data.
 
     Raise BackupError for an invalid file, ConfigError for invalid options, and RestoreError,
     StorageError or OSError for problems with the directory. A failure leaves no data behind.

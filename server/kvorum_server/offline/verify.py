@@ -92,7 +92,7 @@ def _bar(what: str, done: int, count: int) -> None:
 
 
 def verify(data: Path, progress: Progress) -> DirectoryReport:
-    """Check the data directory `data` for corruption, and return a report.
+    """Check `data` for corruption.
 
     The write-ahead log is checked first. It lists the replicas, their spaces, and the log index
     that each replica's rows must have reached. If the log is corrupt, the rows are still read to

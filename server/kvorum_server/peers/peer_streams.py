@@ -208,9 +208,7 @@ class Dialling:
 
 
 class PeerStreams:
-    """Manages all streams between a node and its peers.
-
-    The callback `post` queues an event for the next turn. `dial` receives a peer's address, and
+    """The callback `post` queues an event for the next turn. `dial` receives a peer's address, and
     must keep connecting to that address. `expelled` is called with the reason if a rejected
     handshake or a removal must stop this node.
     """
@@ -371,8 +369,8 @@ class PeerStreams:
         return PeerFrame(hello=hello).SerializeToString()
 
     def accept(self, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate `first`, the handshake message of an incoming peer connection, and return a
-        StreamDecision. `certified` is the name in the peer's certificate, or empty without TLS.
+        """Validate `first`, the handshake message of an incoming peer connection. `certified` is
+        the name in the peer's certificate, or empty without TLS.
 
         If the result's ``status`` field holds an error code, the caller must close the stream with
         that code. Otherwise the caller must send the handshake reply that :meth:`answer` returns.

@@ -1,4 +1,4 @@
-"""The state machine of the *catalog* (group 0): members, placement, feature level, users and roles.
+"""The state machine of the catalog: members, placement, feature level, users and roles.
 
 The catalog also stores the cluster's limits and the status of backups. ``roster.py``,
 ``archive_reports.py`` and ``auth/accounts.py`` implement most changes. This module validates and

@@ -1,8 +1,7 @@
 """Assigns partitions to nodes by consistent hashing, with weights, zones and bounded load.
 
-The ring consists of the 2^64 possible hash values of keys, called *tokens*. Every node has
-``POINTS`` positions (virtual nodes) on the ring. Each partition covers a range of tokens, and its
-position is the start of that range.
+The ring consists of the 2^64 possible tokens. Every node has ``POINTS`` positions (virtual nodes)
+on the ring. Each partition covers a range of tokens, and its position is the start of that range.
 
 Walking clockwise from a partition's position orders the nodes, and the first ones hold the
 partition's replicas. Adding or removing a node leaves the order of the others unchanged, so few
@@ -41,10 +40,8 @@ K = TypeVar("K")
 
 @dataclass(frozen=True, slots=True)
 class RingNode:
-    """A node on the consistent hashing ring.
-
-    ``number`` is a small integer that the cluster assigns to each member. It is hashed to compute
-    the node's positions on the ring.
+    """``number`` is a small integer that the cluster assigns to each member. It is hashed to
+    compute the node's positions on the ring.
     """
 
     identity: NodeId

@@ -1,4 +1,4 @@
-"""Defines ``ReplicaBase``, the base class that a replica exposes to its helper objects.
+"""The base class that a replica exposes to its helper objects.
 
 The helper objects include ``Requests``, ``ReadQueue``, ``SnapshotTransfers`` and ``StateCheck``.
 Through this class, they can read the replica's state, use its consensus algorithm and send output,

@@ -1,4 +1,4 @@
-"""Queues and runs the queries (reads) of one replica.
+"""Queues and runs the queries of one replica.
 
 A linearizable query uses Raft's ReadIndex protocol (Ongaro's thesis, 6.4):
 
@@ -186,9 +186,7 @@ class RoundRobin(Generic[Item]):
 
 
 class ReadQueue:
-    """The pending queries of one replica. `on_blocked` is called when a lock or an overdue key
-    makes a query wait.
-    """
+    """`on_blocked` is called when a lock or an overdue key makes a query wait."""
 
     def __init__(
         self, replica: ReplicaBase, config: Config, *, on_blocked: Callable[[], None]

@@ -92,8 +92,6 @@ class Pending:
 
 
 class Requests:
-    """The commands and queries that one replica has accepted but not yet answered."""
-
     def __init__(self, replica: ReplicaBase, config: Config) -> None:
         self._replica = replica
         self.reads = ReadQueue(replica, config, on_blocked=self._unblock_query)

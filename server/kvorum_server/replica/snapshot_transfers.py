@@ -38,9 +38,7 @@ SNAPSHOT_REQUEST_TICKS = 8
 
 
 class SnapshotTransfers:
-    """One replica's transfers. `new_transfer` and `new_space` return ids that are unique on this
-    node.
-    """
+    """`new_transfer` and `new_space` return ids that are unique on this node."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The interface of the storage engine: a sorted key-value store that holds the replicas' data.
+"""The interface of the storage engine.
 
 One engine serves all replicas of a node. ``rows.py`` defines the layout of its keys.
 

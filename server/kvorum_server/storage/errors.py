@@ -166,8 +166,8 @@ class EarlierDamage(StorageError):
 
 
 class StateBeyondRepair(StorageError):
-    """A group's state machine data is corrupt and cannot be rebuilt. Its log has been truncated,
-    and no other voter has a copy.
+    """A group's state is corrupt and cannot be rebuilt. Its log has been truncated, and no other
+    voter has a copy.
     """
 
     def __init__(self, damage: StorageError, group: int) -> None:

@@ -1,4 +1,4 @@
-"""Detects that the newest files (segments) of the write-ahead log are missing.
+"""Detects that the newest segments of the write-ahead log are missing.
 
 A log that has lost its newest segments looks like a shorter log, because older segments do not
 refer to newer ones. A separate file named ``extent`` therefore records the number of the newest

@@ -7,8 +7,8 @@ It includes the node's identity, the bootstrap record and, for each replica:
 - The first and last index of its log.
 - Its space, and the index of its last checkpoint.
 
-The live state is small, so every log file (segment) starts with a copy. This allows earlier
-segments to be deleted.
+The live state is small, so every segment starts with a copy. This allows earlier segments to be
+deleted.
 """
 
 import struct

@@ -1,7 +1,7 @@
 """Starts a node whose RocksDB data is lost but whose write-ahead log is intact.
 
 A replica whose log was never compacted rebuilds its data by replaying that log. Any other replica
-starts as *rebuilding*, and gets a snapshot from a peer (see ``replica/snapshot_transfers.py``). If
+starts as rebuilding, and gets a snapshot from a peer (see ``replica/snapshot_transfers.py``). If
 its group has no other voter, only a backup can restore the data. In that case, startup must fail
 with an error before the corrupt RocksDB files are moved aside.
 

@@ -1,4 +1,4 @@
-"""A write buffer over the engine for the rows that one batch of events (a turn) changes.
+"""A write buffer over the engine for the rows that one turn changes.
 
 Commands in the same turn see each other's changes through it, and ``flush`` passes all changes to
 the engine in one write. A point access is one dictionary lookup. The sorted key list for scans is

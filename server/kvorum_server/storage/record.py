@@ -24,8 +24,7 @@ bootstrap record are deterministically serialized protobuf messages::
     15    StateLost           empty
     16    StateRebuilt        space (4), index
 
-*boot* counts the node's starts. *stamp* is an entry's log time. *level* is the feature level with
-which the entry must be applied.
+*boot* counts the node's starts. *level* is the feature level with which the entry must be applied.
 
 Kinds 10 to 12 are the claims and segment headers that ``segment.py`` writes. Existing kinds and
 layouts never change, which a golden test checks. A new kind or layout requires a new segment format
@@ -93,7 +92,7 @@ class RecordKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """The node's random 64-bit identity. ``boot`` counts the node's starts, from 1."""
+    """``boot`` counts the node's starts, from 1."""
 
     identity: NodeId
     boot: int
@@ -108,8 +107,8 @@ class BootstrapRecord:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaCreated:
-    """Records that an empty replica was created on this node. ``configuration`` is the group's
-    membership until a log entry changes it.
+    """The new replica is empty. ``configuration`` is the group's membership until a log entry
+    changes it.
     """
 
     group: GroupId
@@ -222,8 +221,7 @@ class ClusterRecovered:
 
 @dataclass(frozen=True, slots=True)
 class StateLost:
-    """Records that a replica's state machine data is missing or corrupt. Its log and vote are
-    intact.
+    """Records that a replica's state is missing or corrupt. Its log and vote are intact.
 
     The replica must rebuild its state, and serves no requests until a :class:`StateRebuilt` or
     :class:`SnapshotInstalled` record follows.

@@ -2,7 +2,7 @@
 
 The key of a row has three parts:
 
-1. The *space* (4 bytes): an integer that identifies the replica that owns the row.
+1. The space (4 bytes).
 2. The *table* (1 byte): the kind of row.
 3. The rest, which each state machine defines for its own tables.
 

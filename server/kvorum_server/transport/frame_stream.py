@@ -16,8 +16,6 @@ Item = TypeVar("Item")
 
 
 class QueuedStream(ABC, Generic[Item]):
-    """A bidirectional stream that queues its outgoing items until they can be written."""
-
     __slots__ = ("_is_write_requested", "_items", "is_closed", "waiting_bytes", "wake")
 
     batches_writes: ClassVar[bool] = True

@@ -1,4 +1,4 @@
-"""Serves calls that use kvorum's frame protocol. Each call has its own connection."""
+"""Serves calls that use the frame protocol. Each call has its own connection."""
 
 import asyncio
 import contextlib
@@ -37,7 +37,7 @@ cover the time to copy all other partitions.
 
 
 class FramedCall:
-    """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call.
+    """Handlers use this object in the same way as a gRPC call.
 
     `answered` is called before the first response. `recheck` authorizes the caller again.
     """

@@ -1,6 +1,6 @@
 """The node's listener, which serves three protocols on one address, with or without TLS.
 
-The protocols are kvorum's own frame protocol (``framed_calls.py``), HTTP/1.1, and HTTP/2 with gRPC
+The protocols are the frame protocol (``framed_calls.py``), HTTP/1.1, and HTTP/2 with gRPC
 (``http2``). The listener accepts a connection, performs the TLS handshake if the client starts one,
 and detects the protocol from the first bytes (``protocol_detector.py``). The frame protocol and
 gRPC share the same request handlers and status codes.
@@ -64,9 +64,8 @@ class End(Protocol):
 
 
 class Listener:
-    """Accepts connections and routes each to the server for its protocol.
-
-    `handlers` serve frames, by method name. `http` creates the protocol of an HTTP/1.1 connection.
+    """`handlers` serve frames, by method name. `http` creates the protocol of an HTTP/1.1
+    connection.
     """
 
     def __init__(

@@ -36,10 +36,8 @@ class Operation(NamedTuple):
 
 
 class RestApi:
-    """Serves the REST API on one node, and checks the client's permissions for each request.
-
-    `hosts` is a function that returns the names allowed in a request's ``Host`` header. IP
-    addresses and ``localhost`` are always allowed.
+    """`hosts` returns the names allowed in a request's ``Host`` header. IP addresses and
+    ``localhost`` are always allowed.
     """
 
     def __init__(

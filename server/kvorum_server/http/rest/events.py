@@ -65,10 +65,9 @@ def _id_of(positions: Sequence[Position]) -> dict[int, tuple[int, int]]:
 
 
 class EventOutput:
-    """Sends the changes of one watch as server-sent events. Each event has an ID from which a
-    client can resume without missing or repeating a change.
+    """Each event has an ID from which a client can resume without missing or repeating a change.
 
-    `group_of` is a function that returns the partition of a key.
+    `group_of` returns the partition of a key.
     """
 
     def __init__(self, exchange: RestExchange, group_of: Callable[[bytes], int]) -> None:

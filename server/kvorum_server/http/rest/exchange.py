@@ -41,8 +41,6 @@ def bytes_field(name: str, value: bytes) -> dict[str, str]:
 
 
 class RestExchange(HttpExchange):
-    """Reads the raw body of a REST request, and sends a whole body or a stream of events."""
-
     def __init__(self, request: web.Request, buffers: SharedBuffers) -> None:
         super().__init__(request, buffers, HEADERS)
         self.is_streaming = False

@@ -43,9 +43,7 @@ class Path:
 
 
 class TxnExecution:
-    """Executes one txn.
-
-    All compares and operations share these limits:
+    """All compares and operations of one txn share these limits:
 
     * ``range_keys_max`` limits the keys that are compared or deleted. From feature level 6,
       compares and atomic range deletions each have the higher limit ``sweep.sweep_keys_max``,

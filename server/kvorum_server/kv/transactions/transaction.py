@@ -1,10 +1,9 @@
 """One group's part in cross-partition transactions: its locks and the outcomes it decided.
 
-One group of each transaction, the *primary*, decides whether it commits. Two-phase commit uses
-three commands:
+Two-phase commit uses three commands:
 
 1. ``Prepare`` goes to every group except the primary. The group validates the transaction's reads
-   and locks its keys. It stores the writes without applying them; these are called *intents*.
+   and locks its keys. It stores the writes as intents.
 2. ``Decide`` goes to the primary, which commits or aborts the transaction in a single log
    entry. That entry **is the commit point**.
 3. ``Finish`` goes to the other groups, which apply or discard their intents and release the locks.

@@ -56,11 +56,9 @@ SLACK = 10
 
 
 class Cleaner:
-    """Deletes one replica's compacted history from storage, in batches.
-
-    The history consists of watch events and old versions of keys. The cleaner reads the events,
-    oldest first, to find the versions to delete. The cost is therefore proportional to the number
-    of writes.
+    """The history to delete consists of watch events and old versions of keys. The cleaner reads
+    the events, oldest first, to find the versions to delete. The cost is therefore proportional to
+    the number of writes.
 
     The cleaner saves its position in storage, and continues from there after a restart.
     """
@@ -234,7 +232,7 @@ class Cleaner:
 
 
 class Retention:
-    """Tracks the approximate age of revisions and decides when compaction is due."""
+    """Tracks the approximate age of revisions."""
 
     __slots__ = ("_age_ms", "_revisions_max", "_samples")
 

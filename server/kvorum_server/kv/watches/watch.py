@@ -1,6 +1,5 @@
 """The watches of one group. Each receives every change in its key range, once and in order.
 
-A watch has a *position* in the history of changes: the first event that it has not received.
 Watches at the same position form a *watch group*. A watch group reads each event once, and looks up
 which of its watches cover the event's key.
 
@@ -95,7 +94,7 @@ class Subscribers:
 
 
 class WatchGroup:
-    """Watches that need the same event next. Its ``position`` may be in the future."""
+    """``position`` may be in the future."""
 
     __slots__ = ("_index", "_queued", "_subscribers", "count", "position")
 
@@ -193,7 +192,7 @@ def _join(events: list[bytes]) -> Iterator[bytes]:
 
 
 class GroupWatches:
-    """The watches that this node serves for one group. ``members`` includes the paused ones."""
+    """``members`` includes the paused watches."""
 
     __slots__ = ("_positions", "_queued", "_watch_groups", "members")
 

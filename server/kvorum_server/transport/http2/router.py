@@ -90,9 +90,8 @@ class Rejection:
 
 
 class Router:
-    """Authorizes each call on one HTTP/2 connection, and selects its handler by the request path.
-
-    ``methods`` is keyed by path. ``open_plain`` returns the handler of a request that is not gRPC.
+    """``methods`` is keyed by path. ``open_plain`` returns the handler of a request that is not
+    gRPC.
     """
 
     def __init__(
