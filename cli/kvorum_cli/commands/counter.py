@@ -51,8 +51,7 @@ def get(name: str, striped: bool) -> None:
 def add(name: str, number: int, striped: bool) -> None:
     """Add NUMBER (default 1) to a counter and print the new value.
 
-    With --striped, the counter is stored in several keys. The printed value may then include
-    concurrent additions by other clients.
+    With --striped, the printed value may include concurrent additions by other clients.
     """
 
     async def run(client: AsyncClient) -> int | None:

@@ -157,7 +157,8 @@ def _read(reader: EntryReader, spool: Spool, old: bytes, new: bytes, show: Show)
     """Append all entries to `spool`, with the key prefix `old` replaced by `new`."""
     for line, entry in reader:
         if old and entry.key == old and not new and not entry.value:
-            continue  # the entry of the stripped folder, whose key would be empty
+            # Consul stores a folder as a key such as "shop/", which stripping would leave empty.
+            continue
         spool.add(line, entry._replace(key=renamed(line, entry.key, old, new)))
         if spool.count % BATCH_ENTRIES_MAX == 0:
             show(key_count(spool.count), spool.size_bytes, None)

@@ -63,8 +63,6 @@ match_option = click.option(
 
 
 class Point(click.ParamType):  # type: ignore[type-arg]  # generic since click 8.5 only
-    """A click type for a revision or a time."""
-
     name = "revision or time"
 
     def convert(

@@ -108,7 +108,6 @@ class Log:
 
     @property
     def last_stamp(self) -> int:
-        """The timestamp that the leader wrote into the last entry, in milliseconds."""
         return self._entries[-1].stamp if self._entries else self.start_stamp
 
     @property

@@ -65,7 +65,7 @@ def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
 
 
 def has_quorum(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Return whether `replicas` contain a write quorum (of both voter sets, if joint).
+    """Return whether `replicas` contain a write quorum.
 
     >>> joint = Configuration((3, 4, 5), (1, 2, 3), learners=(), members=(), next_replica=6)
     >>> has_quorum(joint, {3, 4, 5}), has_quorum(joint, {2, 3, 4})
@@ -78,7 +78,7 @@ def has_quorum(configuration: Configuration, replicas: Collection[ReplicaId]) ->
 
 
 def can_elect(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Return whether `replicas` contain an election quorum (of both voter sets, if joint)."""
+    """Return whether `replicas` contain an election quorum."""
     return all(
         _count(half, replicas) >= election_quorum(configuration, len(half))
         for half in halves(configuration)
@@ -149,7 +149,6 @@ def keeps_serving(
 
 
 def has_majority(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Return whether `replicas` are a majority of the voters (of both sets, if joint)."""
     return all(_count(half, replicas) >= majority(len(half)) for half in halves(configuration))
 
 

@@ -71,9 +71,7 @@ class Routes(Protocol):
 
     def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
-    ) -> None:
-        """Serve an HTTP/2 connection."""
-        ...
+    ) -> None: ...
 
 
 class ProtocolDetector(asyncio.Protocol):
