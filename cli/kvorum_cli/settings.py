@@ -518,7 +518,7 @@ class Seconds(_FloatType):
 
 
 class Command(click.Command):
-    """A command whose help has sections for the global options and examples.
+    """A command with the global options and examples.
 
     `waits_for` names what the command waits for indefinitely unless ``--timeout`` is given.
     """

@@ -38,8 +38,8 @@ class EntryKind(enum.IntEnum):
 
 @dataclass(slots=True, unsafe_hash=True)
 class Entry:
-    """``stamp`` never decreases along the log. ``level`` is the feature level under which every
-    replica must apply the payload.
+    """A log entry. ``stamp`` is its log time, which never decreases along the log. ``level`` is the
+    feature level under which every replica must apply the payload.
     """
 
     index: Final[int]
@@ -91,7 +91,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """A configuration is joint (Raft paper, section 6) if ``outgoing`` is set.
+    """The membership of a group. It is joint (Raft paper, section 6) if ``outgoing`` is set.
 
     >>> initial = Configuration.initial((11, 22, 33))
     >>> initial.voters, initial.is_joint, initial.next_replica
@@ -262,8 +262,8 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """With Multi-Paxos, ``last_index`` and ``last_term`` are the end of the voter's log, from which
-    the winner may have to fetch entries.
+    """The response to a VoteRequest. With Multi-Paxos, ``last_index`` and ``last_term`` are the end
+    of the voter's log, from which the winner may have to fetch entries.
     """
 
     term: int
@@ -323,8 +323,10 @@ class AppendRequest:
 
 @dataclass(slots=True, unsafe_hash=True)
 class AppendResponse:
-    """If the request is accepted, the log up to ``matched_index`` is durable and matches the log of
-    the leader of ``term``. If rejected, ``refused_index`` is the request's ``previous_index``, and
+    """The response to an AppendRequest.
+
+    If accepted, the log up to ``matched_index`` is durable and matches the log of the leader of
+    ``term``. If rejected, ``refused_index`` is the request's ``previous_index``, and
     (``hint_index``, ``hint_term``) estimates the last entry at which the logs match.
     """
 
@@ -437,7 +439,7 @@ class Committed:
 
 @dataclass(slots=True, unsafe_hash=True)
 class ReadIndexRequest:
-    """The request's id is (``boot``, ``counter``), as in ReadRound."""
+    """A follower's request for a read index. Its id is (``boot``, ``counter``), as in ReadRound."""
 
     term: Final[int]
     boot: Final[int]

@@ -36,7 +36,7 @@ _GZIP = b"\x1f\x8b"
 
 
 class InputError(ValueError):
-    """`line` is the line number, starting at 1."""
+    """The input is invalid. `line` is the line number, starting at 1."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)

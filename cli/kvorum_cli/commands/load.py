@@ -46,7 +46,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Latencies have a resolution of one microsecond."""
+    """The results of a benchmark run. Latencies have a resolution of one microsecond."""
 
     plan: Plan
     seconds: float

@@ -66,7 +66,7 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """`revisions` maps each group to its revision."""
+    """The result of a restore. `revisions` maps each group to its revision."""
 
     names: tuple[str, ...]
     cluster_id: str

@@ -60,7 +60,7 @@ Warn = Callable[[int, str], object]
 
 
 class TxnSyntaxError(ValueError):
-    """`line` starts at 1."""
+    """A syntax error. `line` starts at 1."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)

@@ -28,7 +28,7 @@ POLL_SECONDS = 0.05
 
 
 class EventCommand:
-    """Handles termination signals during its block.
+    """Runs the command once per event, and handles termination signals during its block.
 
     The handlers stay installed between runs. Otherwise a signal that arrives just as a command
     exits would be lost.

@@ -57,7 +57,7 @@ _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
 @dataclass(frozen=True, slots=True)
 class ManifestNode:
-    """`joined` is true if the node was added after bootstrap."""
+    """A local node. `joined` is true if it was added after bootstrap."""
 
     name: str
     address: str

@@ -30,7 +30,9 @@ Finding = tuple[str, str, str]
 
 
 def findings(directory: Path) -> Iterator[Finding]:
-    """The measurements take up to three seconds."""
+    """Yield problems with this machine's disk, open-file limit and clock. The measurements take up
+    to three seconds.
+    """
     offset = time.time() - boot_time()
     try:
         yield from _disk_findings(directory)

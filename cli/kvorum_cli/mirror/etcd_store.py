@@ -28,7 +28,7 @@ estimated from the size of the previous page.
 
 
 class EtcdStore:
-    """etcd's API has no partitions, so all keys count as partition 1.
+    """The `Store` for etcd's API, which has no partitions. All keys count as partition 1.
 
     `probe_key` is any key that the user may read. Reading it reveals the cluster ID.
     """

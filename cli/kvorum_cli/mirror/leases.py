@@ -12,10 +12,11 @@ CONCURRENT_REQUESTS_MAX = 32
 
 
 class Leases:
-    """A copy has the TTL of its original, and the id that `copied_lease` returns.
+    """Copies the source cluster's leases to the destination cluster, with the same TTL and the id
+    that `copied_lease` returns.
 
-    A background task in the task group `tasks` renews each copy. When the original ends, the copy
-    is left to expire. It is not revoked, because other keys may be attached to it.
+    A background task in the task group `tasks` renews each copy until the original lease ends. The
+    copy is then left to expire. It is not revoked, because other keys may be attached to it.
     """
 
     def __init__(

@@ -31,7 +31,7 @@ OWN_REVISIONS_MAX = 100
 
 
 class Marker(NamedTuple):
-    """An absent or invalid marker key has the default values."""
+    """The value of a marker key. An absent or invalid key has the default values."""
 
     origin: str = ""
     """A hash of the source's id and the excluded prefixes. Runs of the same mirror share it."""

@@ -15,7 +15,7 @@ SAMPLES_MAX = 100_000
 
 @dataclass(slots=True)
 class Progress:
-    """The field names are the keys of the JSON output."""
+    """The state and counters of a mirror. The field names are the keys of the JSON output."""
 
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
     """The mirror is "waiting" between attempts, "done" after ``--once`` has completed, and
@@ -46,7 +46,7 @@ class Progress:
 
 
 class Lag:
-    """Measures the lag from periodic samples of the source's revisions."""
+    """Measures how far a mirror is behind, from periodic samples of the source's revisions."""
 
     def __init__(self) -> None:
         self._pending: deque[tuple[float, Revisions]] = deque(maxlen=SAMPLES_MAX)

@@ -57,7 +57,7 @@ class ForeignWrite(Stop):
 
 
 class Session:
-    """The attempt's background tasks run in `tasks`."""
+    """One attempt. Its background tasks run in `tasks`."""
 
     def __init__(self, mirror: Mirror, tasks: asyncio.TaskGroup) -> None:
         self._source = mirror.source

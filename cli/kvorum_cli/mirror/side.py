@@ -11,7 +11,7 @@ FORMS = "http://HOST:PORT or https://HOST:PORT for etcd, or HOST:PORT for kvorum
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """``name`` is "source" or "destination".
+    """How to reach one cluster. ``name`` is "source" or "destination".
 
     ``scheme`` is "http" or "https" for etcd's API, and empty for kvorum's own protocol.
     """

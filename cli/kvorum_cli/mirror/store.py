@@ -64,7 +64,7 @@ class LeaseMissing(Rejected):
 
 
 class Store(Protocol):
-    """Methods raise `Interrupted` or `Rejected` if they fail."""
+    """A connection to one cluster. Methods raise `Interrupted` or `Rejected` if they fail."""
 
     cluster_id: int
     partitions: int

@@ -38,7 +38,7 @@ BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.b
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A cut, with the time at which it was read."""
+    """The revisions of all partitions, with the time at which they were read."""
 
     time_us: int
     """The median of the leaders' wall clocks."""

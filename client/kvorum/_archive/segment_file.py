@@ -32,7 +32,7 @@ class SegmentWriter(BlockWriter):
 
 
 class SegmentReader(BlockReader):
-    """Raises `CorruptBackup`, or `ArchiveError` for a newer format."""
+    """Reads a segment. Raises `CorruptBackup`, or `ArchiveError` for a newer format."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
         preamble = file.read(PREAMBLE.size)

@@ -27,7 +27,10 @@ Balancing: TypeAlias = Literal["sticky", "round_robin", "least_loaded"]
 
 
 class Balancer:
-    """In all methods, `now` is the monotonic time. `jitter` returns a random number in [0, 1)."""
+    """Load balances reads across the replicas of a group.
+
+    In all methods, `now` is the monotonic time. `jitter` returns a random number in [0, 1).
+    """
 
     def __init__(
         self, directory: Directory, balancing: Balancing, jitter: Callable[[], float]

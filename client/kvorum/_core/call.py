@@ -133,7 +133,7 @@ class Call:
 
 
 class QueryCall(Call):
-    """A query has no side effects, so it is always safe to retry."""
+    """A read request. It has no side effects, so it is always safe to retry."""
 
     __slots__ = ("query",)
 

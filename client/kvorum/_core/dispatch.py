@@ -66,7 +66,9 @@ class ProtocolViolation(Exception):
 
 
 class Dispatcher:
-    """Routes and retries requests. Not thread-safe; belongs to one event loop at a time."""
+    """Sends each client request to a node that can serve it, and retries it after failures. Not
+    thread-safe; belongs to one event loop at a time.
+    """
 
     def __init__(
         self,

@@ -53,7 +53,7 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """Requests can be in flight only while the link is READY."""
+    """The connection to one node. Requests can be in flight only while it is READY."""
 
     __slots__ = (
         "address",

@@ -32,7 +32,9 @@ RangeMessage = (
 
 
 class Namespace:
-    """Outgoing messages are copied, because callers reuse them.
+    """Adds a namespace's key prefix to requests and strips it from responses.
+
+    Outgoing messages are copied, because callers reuse them.
 
     >>> Namespace("team-a").key(b"greeting"), Namespace("team-a").range(b"\\x01", b"\\x00")
     (b'team-a/greeting', (b'team-a/\\x01', b'team-a0'))

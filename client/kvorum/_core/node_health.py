@@ -13,7 +13,7 @@ EJECTION_RESET_SECONDS = 30.0
 
 
 class NodeHealth:
-    """`now` is a monotonic time in seconds."""
+    """Tracks whether a node is ejected. `now` is a monotonic time in seconds."""
 
     __slots__ = ("_ejections", "_restored_at", "_until", "is_good")
 

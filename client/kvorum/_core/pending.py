@@ -8,7 +8,7 @@ PENDING_CALLS_MAX = 65_536
 
 
 class PendingCalls:
-    """Keeps the requests in the order in which they were started.
+    """A client's unfinished requests, in the order in which they were started.
 
     Requests that fail or are retried together are processed in that order. A completed request is
     removed from this collection immediately. Send queues and connections may still refer to it, and

@@ -38,7 +38,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Decoder(Generic[T_co]):
-    """`arm` is the result's expected oneof field."""
+    """Converts the result of one kind of request. `arm` is the result's expected oneof field."""
 
     arm: str
     decode: Callable[[wire.Result], T_co]

@@ -30,7 +30,7 @@ ALL_WAITING = 1 << 30
 
 
 class Route:
-    """Times are in seconds."""
+    """The queued requests for one group, and their target. Times are in seconds."""
 
     __slots__ = (
         "any_replica",

@@ -76,7 +76,7 @@ RETRYABLE_CODES = frozenset(
 
 
 class WatchRegistry:
-    """Not thread-safe; belongs to one event loop."""
+    """All watches of a client. Not thread-safe; belongs to one event loop."""
 
     def __init__(
         self,

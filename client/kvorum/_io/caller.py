@@ -46,7 +46,7 @@ Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
 
 
 class Caller:
-    """`timeout` applies to calls that have none of their own.
+    """The request path of one client. `timeout` applies to calls that have none of their own.
 
     The `start_` methods queue a request, and the `finish` methods wait for responses. A queued
     request is sent by the end of the event loop iteration, unless it has to wait for a connection,

@@ -25,7 +25,7 @@ from kvorum_proto.kv_pb2 import ServerFrame, WatchedFrame
 
 
 class Connections:
-    """Manages the connections, and the DNS lookups that find the nodes.
+    """Manages a client's connections to the nodes, and the DNS lookups that find those nodes.
 
     Requests and watches use separate connections. If the event loop is closed and the client is
     then used in another event loop, new connections are opened.

@@ -43,7 +43,7 @@ def this_process() -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The defaults use the real system."""
+    """The dependencies of one client. The defaults use the real system."""
 
     connect: Connect = Stream
     dial: Dial = dial

@@ -41,7 +41,7 @@ Work = Callable[[], Coroutine[Any, Any, T]]
 
 
 class LoopCall(Generic[T]):
-    """`work`, `begin` and `abandon` run in the loop's thread.
+    """One call of the blocking client. `work`, `begin` and `abandon` run in the loop's thread.
 
     If the caller is interrupted before it gets the result, `undo` releases what `work` acquired,
     unless `work` returned False.

@@ -67,7 +67,7 @@ _stream_tasks: WeakSet[asyncio.Task[None]] = WeakSet()
 
 
 class Core(Protocol[Frame_contra]):
-    """`now` is the event loop's time in seconds."""
+    """A protocol state machine that a `Pump` drives. `now` is the event loop's time in seconds."""
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
         """Return the frames to send now."""
@@ -150,9 +150,11 @@ class FrameQueue:
 
 
 class Pump(Generic[Frame]):
-    """`method` names the kind of stream to open, such as "KV/Watch", and `frame` is the message
-    type that nodes send on it. `background_calls` is the changing set of requests that no task
-    awaits."""
+    """Drives one core.
+
+    `method` names the kind of stream to open, such as "KV/Watch", and `frame` is the message type
+    that nodes send on it. `background_calls` is the changing set of requests that no task awaits.
+    """
 
     def __init__(
         self,

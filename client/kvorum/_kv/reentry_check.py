@@ -10,7 +10,7 @@ from kvorum._errors import InvalidRequest
 
 
 class ReentryCheck:
-    """Rejects the second entry with `InvalidRequest`.
+    """Raises `InvalidRequest` if an object is entered while it is in use.
 
     The object runs its `__aenter__` code inside `with check:`, and calls `check.leave()` on exit.
 

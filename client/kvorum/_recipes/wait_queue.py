@@ -40,9 +40,11 @@ FAILED_TRIES_MAX = 1024
 
 
 class WaitQueue:
-    """Each client joins by creating a key under `prefix`. It then waits for the older keys under
-    the prefixes listed in `behind`. For example, a reader of a read-write lock waits only for the
-    keys of writers.
+    """The queue of the clients that hold or wait for one lock, semaphore or election.
+
+    Each client joins by creating a key under `prefix`. It then waits for the older keys under the
+    prefixes listed in `behind`. For example, a reader of a read-write lock waits only for the keys
+    of writers.
 
     `capacity` is the number of concurrent holders. If it exceeds 1, `behind` must list exactly one
     prefix. `hands_over` enables handovers, for an exclusive lock whose keys are never rewritten for

@@ -37,7 +37,7 @@ itself by writing a reserved key outside the transaction.
 
 
 class Retries:
-    """Call `close` after the last attempt."""
+    """Schedules the retries of one transaction. Call `close` after the last attempt."""
 
     def __init__(self, caller: Caller, timeout: float, *, may_reserve: bool = True) -> None:
         self.budget = CommitBudget(timeout)

@@ -29,8 +29,11 @@ class Names:
 
 @dataclass(frozen=True, slots=True)
 class SanPattern:
-    """The SAN must be of type ``kind``, and the user name is the text between ``prefix`` and
-    ``suffix``."""
+    """A pattern that extracts a user name from a certificate's subject alternative name (SAN).
+
+    The SAN must be of type ``kind``, and the user name is the text between ``prefix`` and
+    ``suffix``.
+    """
 
     kind: str
     prefix: str

@@ -31,8 +31,9 @@ NAME_LENGTH_MAX = 253
 
 @dataclass(frozen=True, slots=True)
 class DnsName:
-    """`server` is the ``host:port`` of the DNS server to query, or "" to use the system's
-    resolver."""
+    """A DNS name that resolves to the addresses of cluster nodes. `server` is the ``host:port`` of
+    the DNS server to query, or "" to use the system's resolver.
+    """
 
     kind: Literal["dns", "srv"]
     name: str

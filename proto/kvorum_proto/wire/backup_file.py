@@ -77,7 +77,7 @@ TIMED_LEASE = struct.Struct(">qq??Qq")
 
 
 class BlockKind(IntEnum):
-    """The values are stored, so never renumber them."""
+    """The type of a block in a backup file. The values are stored, so never renumber them."""
 
     HEADER = 1
     GROUP = 2

@@ -53,7 +53,7 @@ MEMORY_MAX = 1 << 27
 
 @dataclass(slots=True)
 class AccountTable:
-    """A command that raises CatalogRejection changes nothing.
+    """Users, roles and auth state. A command that raises CatalogRejection changes nothing.
 
     The protobuf messages are replaced, never mutated, so callers may keep references to them.
     """

@@ -15,7 +15,8 @@ ADDRESSES_MAX = 10_000
 
 
 class Attempts:
-    """In all methods, ``now`` is monotonic time in seconds.
+    """Rate-limits logins by counting the failed ones per client address. In all methods, ``now`` is
+    monotonic time in seconds.
 
     >>> attempts = Attempts()
     >>> for _ in range(FAILURES_MAX):

@@ -17,7 +17,9 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 
 class Authorizer:
-    """`number` is the user's numeric id. `keys_of_lease` returns the keys attached to a lease.
+    """Checks one user's requests to `group` against the user's permissions.
+
+    `number` is the user's numeric id. `keys_of_lease` returns the keys attached to a lease.
     `denied` is called for each denied request. `password_owner` is the user's own name if the user
     has a password, and so may change it without further permissions.
 

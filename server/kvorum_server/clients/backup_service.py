@@ -40,7 +40,9 @@ BUSY_RETRY_MS = 10_000
 
 
 class BackupService:
-    """The constructor takes these callbacks:
+    """Serves ``Cluster.Backup`` on the event loop.
+
+    The constructor takes these callbacks:
 
     - `header` returns the backup header that describes the cluster, or None if the node has not
       joined a cluster.

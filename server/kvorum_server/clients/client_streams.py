@@ -65,7 +65,7 @@ class TooManyStreams(Exception):
 
 
 class ClientStreams:
-    """`hello` returns the node's current hello."""
+    """The open client streams of a node. `hello` returns the node's current hello."""
 
     def __init__(
         self,

@@ -67,7 +67,7 @@ class LoginRejected(Exception):
 
 
 class Logins:
-    """Runs on the node's event loop."""
+    """Verifies passwords and issues tokens. Runs on the node's event loop."""
 
     def __init__(self, access: Access, write_audit: AuditWriter) -> None:
         self._access = access

@@ -133,7 +133,9 @@ class RequestStream(ClientStream[Reply]):
 
 
 class RequestStreams:
-    """`is_flooded` returns whether the node's event queue is full."""
+    """All request streams of a node. `is_flooded` returns whether the node's event queue is
+    full.
+    """
 
     def __init__(self, streams: ClientStreams, is_flooded: Callable[[], bool]) -> None:
         config = streams.config

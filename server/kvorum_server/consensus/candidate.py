@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
 
 class Candidate:
-    """Counts the responses to its pre-vote, and then the votes in the next term (Raft paper,
-    section 5.2).
+    """The role of a replica during an election. It counts the responses to its pre-vote, and then
+    the votes in the next term (Raft paper, section 5.2).
     """
 
     __slots__ = ("connection_lost", "core", "is_pre_vote", "next_term", "tally", "votes")

@@ -50,7 +50,8 @@ LOG_OVERRUN = 2
 
 
 class ConsensusCore:
-    """The term, vote, log and commit index are kept when the replica changes its role.
+    """One replica of a group. It holds the term, vote, log and commit index, which are kept when
+    the replica changes its role.
 
                      timeout: pre-vote          quorum of votes, all durable
         Follower ------------------> Candidate -----------------------------> Leader
@@ -58,8 +59,8 @@ class ConsensusCore:
            |   +-- lost, leader found --+   +-+ pre-vote won: next term         |
            +--------------- higher term, quorum lost, or removed ---------------+
 
-    ``state`` is one of these three roles and holds the role-specific data. ``Voter`` decides which
-    candidate gets this replica's vote.
+    ``state`` is one of these three roles and holds the role-specific data. A *learner* is a
+    follower without a vote. ``Voter`` decides which candidate gets this replica's vote.
     """
 
     disk_full: bool

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 
 
 class Elections(Protocol):
-    """The protocol-specific steps. Implementations are stateless."""
+    """The parts of a leader election that differ between Raft and Multi-Paxos. Implementations are
+    stateless.
+    """
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
         """Return the term that `replica` must use for its next election, given its current `term`.

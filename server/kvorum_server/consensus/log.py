@@ -41,7 +41,10 @@ class _PendingWrite:
 
 
 class Log:
-    """Four indexes divide the log:
+    """A replica's in-memory log. It also tracks which entries have been written to disk, and which
+    of those have been synced.
+
+    Four indexes divide the log:
 
         start_index  the last entry that compaction has dropped from memory, initially 0
         durable      the last entry whose fsync has completed

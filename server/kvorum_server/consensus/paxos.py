@@ -28,7 +28,9 @@ A Paxos term is ``round * REPLICAS_MAX + replica``. For example, 3000002 is roun
 
 
 class Paxos:
-    """Implements ``Elections``. The code uses Raft's names for the Paxos concepts:
+    """Leader election by Multi-Paxos, the alternative to Raft's election.
+
+    This class implements ``Elections``. The code uses Raft's names for the Paxos concepts:
 
         Paxos                       this code
         ballot number               term

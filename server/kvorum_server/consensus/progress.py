@@ -30,9 +30,11 @@ class ProgressState(enum.Enum):
 
 @dataclass(slots=True)
 class Progress:
-    """``matched`` is the index up to which the follower has confirmed, in the current term, that
-    its log is durable and matches the leader's. It never decreases, even if messages are lost,
-    duplicated or reordered. ``next_index`` is always greater than ``matched``.
+    """The leader's record of one follower's replication progress in the current term.
+
+    ``matched`` is the index up to which the follower has confirmed, in this term, that its log is
+    durable and matches the leader's. It never decreases, even if messages are lost, duplicated or
+    reordered. ``next_index`` is always greater than ``matched``.
     """
 
     next_index: int

@@ -14,7 +14,7 @@ from kvorum_server.types import Configuration, ConsensusMessage, Entry, HardStat
 
 
 class Role(enum.Enum):
-    """Learners receive the log, but do not count towards a quorum."""
+    """The role of a replica. Learners receive the log, but do not count towards a quorum."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -50,7 +50,7 @@ class RoleChange:
 
 @dataclass(slots=True)
 class Ready:
-    """The output since the last call of ``ConsensusCore.ready``."""
+    """The output of a consensus core since the last call of ``ConsensusCore.ready``."""
 
     hard_state: HardState | None
     """The term, vote and commit index to write, or None if no write is needed."""

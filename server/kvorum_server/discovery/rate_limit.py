@@ -31,8 +31,10 @@ class RateDecision(enum.Enum):
 
 
 class RateLimit:
-    """The counts are reset at the start of each second, so a burst that spans a reset can reach
-    twice the limit. The ``now`` arguments are monotonic time in seconds.
+    """Limits the DNS queries per second, both in total and per source network.
+
+    The counts are reset at the start of each second, so a burst that spans a reset can reach twice
+    the limit. The ``now`` arguments are monotonic time in seconds.
 
     >>> limit = RateLimit(total_max=100, network_max=1)
     >>> [limit.admit("10.0.0.1", 7.0 + step).name for step in (0.0, 0.1, 0.2, 1.0)]

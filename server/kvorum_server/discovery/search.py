@@ -31,8 +31,8 @@ class DiscoveryIncomplete(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The initial nodes of a new cluster, or the addresses of the members through which to join an
-    existing one.
+    """The result of DNS discovery: the initial nodes of a new cluster, or the addresses of the
+    members through which to join an existing one.
     """
 
     initial_cluster: InitialCluster | None = None

@@ -65,8 +65,10 @@ def streaming_of(name: str) -> tuple[bool, bool]:
 
 
 class EtcdApi:
-    """The ``methods`` attribute maps names such as ``etcdserverpb.KV/Range`` to their
-    implementations. ``grpc_methods`` offers the methods to the gRPC server, keyed by request path.
+    """Serves etcd's API on one node.
+
+    The ``methods`` attribute maps names such as ``etcdserverpb.KV/Range`` to their implementations.
+    ``grpc_methods`` offers the methods to the gRPC server, keyed by request path.
     """
 
     def __init__(

@@ -71,7 +71,7 @@ class Exchange(Protocol):
 
 
 class Context:
-    """Unless `has_deadline`, the call's requests ignore the client's deadline."""
+    """One call of etcd's API. Unless `has_deadline`, its requests ignore the client's deadline."""
 
     def __init__(
         self, exchange: Exchange, backend: Backend, keyspace: Keyspace, has_deadline: bool = True
@@ -166,7 +166,7 @@ def batch_of(**command: Any) -> wire.CommandBatch:
 
 @dataclass(frozen=True, slots=True)
 class EtcdMethod:
-    """``serve`` reads the requests of a call and sends its responses.
+    """One method of etcd's API. ``serve`` reads the requests of a call and sends its responses.
 
     A call that ``is_endless`` may wait indefinitely. It ends when the node stops or the caller's
     credentials become invalid. A gRPC call that ``is_stepped`` runs in a ``Stepper``

@@ -26,7 +26,7 @@ from kvorum_server.transport.status import Status
 
 
 class KvService:
-    """The lock and election services also call these methods."""
+    """Serves the ``KV`` methods. The lock and election services also call them."""
 
     def __init__(self, config: Config, reclaims: ReclaimService) -> None:
         self._reclaims = reclaims

@@ -17,7 +17,7 @@ SESSION_EXPIRED: Final = Failure(Status.UNKNOWN, "mutex: session is expired")
 
 
 class LockService:
-    """A lock is held for as long as its key exists."""
+    """Acquires and releases named locks. A lock is held for as long as its key exists."""
 
     def __init__(self, kv: KvService, queues: WaitQueues) -> None:
         self._kv = kv

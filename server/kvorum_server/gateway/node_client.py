@@ -81,7 +81,9 @@ class ForwardingCaller(Caller):
 
 
 class NodeClient(AsyncClient):
-    """Opens connections with `dial`, and ignores environment variables."""
+    """Sends requests to the cluster on behalf of one user. It opens connections with `dial`, and
+    ignores environment variables.
+    """
 
     _variables: Mapping[str, str] = {}
 

@@ -93,8 +93,8 @@ TIMED_OUT = etcd_failure(Status.UNAVAILABLE, "request timed out")
 
 
 class ErrorStatus(NamedTuple):
-    """Without ``etcd``, etcd's API uses kvorum's status and message. Without ``http``, the HTTP
-    status follows from the gRPC status.
+    """How the APIs report an error. Without ``etcd``, etcd's API uses kvorum's status and message.
+    Without ``http``, the HTTP status follows from the gRPC status.
     """
 
     status: Status

@@ -120,7 +120,11 @@ class Subscriber(Protocol):
 
 
 class Position:
-    """All events before ``revision``, and ``seen`` events of that revision, are delivered."""
+    """The progress of a watch in one partition.
+
+    All events before ``revision`` have been delivered. ``seen`` is the number of delivered events
+    that have exactly that revision.
+    """
 
     def __init__(self, group: int, revision: int) -> None:
         self.group = group

@@ -27,9 +27,11 @@ def key_of(identity: Identity | None) -> ClientKey:
 
 
 class UserClients:
-    """Clients are created on demand with `create`. Each holds a stream at the leaders, so their
-    number is limited to a quarter of `connections_max`, or to USERS_KEPT if that is more. Above the
-    limit, the least recently used idle clients are closed.
+    """A cache of one ``NodeClient`` per user, with which the node sends that user's requests.
+
+    Clients are created on demand with `create`. Each holds a stream at the leaders, so their number
+    is limited to a quarter of `connections_max`, or to USERS_KEPT if that is more. Above the limit,
+    the least recently used idle clients are closed.
     """
 
     def __init__(

@@ -122,8 +122,8 @@ async def serve_watch(
 
 
 class WatchCall:
-    """Events are normally sent from callbacks; the call's task takes over only when sending must
-    wait.
+    """Sends the events of a subscription to the client of a watch call. Events are normally sent
+    from callbacks; the call's task takes over only when sending must wait.
     """
 
     def __init__(

@@ -13,7 +13,10 @@ SLOW_QUANTILE = 0.99
 
 
 class ActivityLog:
-    """Call ``update`` more than once per interval. ``now`` is monotonic time in seconds."""
+    """Records request rates and latencies per interval, for the dashboard.
+
+    Call ``update`` more than once per interval. ``now`` is monotonic time in seconds.
+    """
 
     def __init__(self, instruments: Instruments, now: float) -> None:
         self._instruments = instruments

@@ -61,7 +61,10 @@ ApiHandler = Callable[[web.Request, AsyncClient], Awaitable[Json]]
 
 
 class Dashboard:
-    """``hosts`` returns the host names at which the page may be opened."""
+    """Serves the dashboard's page, login and JSON API.
+
+    ``hosts`` returns the host names at which the page may be opened.
+    """
 
     def __init__(
         self,

@@ -85,8 +85,8 @@ class Signature:
 
 
 class JsonExchange(HttpExchange):
-    """Implements ``etcd.context.Exchange``. `recheck` returns an error if the caller is no longer
-    authorized.
+    """The ``etcd.context.Exchange`` of a call whose requests and responses are JSON. `recheck`
+    returns an error if the caller is no longer authorized.
     """
 
     has_message = False

@@ -92,8 +92,10 @@ JSON_OVERHEAD_BYTES: Final = 64 << 10
 
 
 class JsonGateway:
-    """`checks` returns the readiness results that ``/health`` reports. `hosts` returns the host
-    names that are allowed in the Host header of a browser's request.
+    """Serves etcd's API as JSON over HTTP, and authorizes each request.
+
+    `checks` returns the readiness results that ``/health`` reports. `hosts` returns the host names
+    that are allowed in the Host header of a browser's request.
     """
 
     def __init__(

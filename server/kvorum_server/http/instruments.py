@@ -50,7 +50,7 @@ class Histogram:
 
 
 class Instruments:
-    """All times are seconds on the same clock."""
+    """The counters and histograms of one node. All times are seconds on the same clock."""
 
     def __init__(self) -> None:
         self.requests: dict[str, Histogram] = {}

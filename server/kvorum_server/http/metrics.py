@@ -41,7 +41,7 @@ CODE_NAMES = {status: status.name.title().replace("_", "") for status in Status}
 
 
 class Metrics(Collector):
-    """Reads all values at scrape time."""
+    """The Prometheus collector for a node's metrics. It reads all values at scrape time."""
 
     def __init__(
         self,

@@ -93,14 +93,16 @@ class ProbePortProtocol(TrackedProtocol):
 
 
 class HttpServer:
-    """Runs from :meth:`start` until :meth:`close`.
+    """The node's HTTP server, for health checks, metrics and other routes. It runs from
+    :meth:`start` until :meth:`close`.
 
-    - `checks` returns the readiness checks.
-    - `metrics` takes an ``Accept`` header, and returns the metrics page and its media type.
+    - `checks` is a callback that returns the readiness checks.
+    - `metrics` is a callback that takes an ``Accept`` header, and returns the metrics page and its
+      media type.
     - `pages` lists additional routes for the node's main port.
     - `calls` counts the API calls that are running on those routes.
     - `key_bytes_max` raises the limit on the length of a URL, which can contain keys.
-    - `authorize` checks whether a client may access a URL path.
+    - `authorize` is a callback that checks whether a client may access a URL path.
     - `logins` verifies the passwords of HTTP Basic authentication.
     - `rejections` counts the connections that are rejected at a limit.
     """

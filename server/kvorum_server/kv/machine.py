@@ -122,7 +122,8 @@ because a scan reads all recent deletes in one step.
 
 
 class KvMachine:
-    """Implements ``StateMachine``, which documents the methods that a replica calls.
+    """The replicated state machine of a key-value partition. It implements ``StateMachine``, which
+    documents the methods that a replica calls.
 
     ``tokens`` is the range of key hashes that the partition owns, or None if it owns all keys.
     """

@@ -17,9 +17,10 @@ from kvorum_proto.wire.tokens import TokenRange
 
 
 class Rejection(Exception):
-    """`legacy_message` is the wording of `message` up to kvorum 0.2, and `level_6_message` up to
-    0.4. Never edit them, because old and new replicas must store identical results during an
-    upgrade.
+    """A rejected command or query, with an error code and a one-line message.
+
+    `legacy_message` is the wording of `message` up to kvorum 0.2, and `level_6_message` up to 0.4.
+    Never edit them, because old and new replicas must store identical results during an upgrade.
 
     `oldest_revision` accompanies COMPACTED. `rule` names the violated limit or rule, so that a
     client need not parse the message.

@@ -70,8 +70,8 @@ UNLIMITED = Permissions.of([RESCUE_ROLE])
 
 
 class Access:
-    """With `requires_tls`, requests are rejected until the node has learned whether auth is
-    enabled.
+    """One node's access checks. With `requires_tls`, requests are rejected until the node has
+    learned whether auth is enabled.
     """
 
     def __init__(

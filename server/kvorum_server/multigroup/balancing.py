@@ -29,7 +29,7 @@ DOUBLINGS_MAX = 6
 
 
 class Balancing:
-    """`peers` is the set of connected nodes."""
+    """The balancing state of one node. `peers` is the set of connected nodes."""
 
     def __init__(self, *, config: Config, peers: Collection[NodeId], fitness: Fitness) -> None:
         self._fitness = fitness

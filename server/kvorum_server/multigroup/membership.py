@@ -82,7 +82,7 @@ class SecretSource(Protocol):
 
 
 class MembershipManager:
-    """`peers` is the set of connected nodes."""
+    """The membership changes of one node. `peers` is the set of connected nodes."""
 
     def __init__(
         self,

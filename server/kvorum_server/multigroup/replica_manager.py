@@ -85,8 +85,10 @@ class NodeRandomness(Randomness, SecretSource, Protocol):
 
 
 class ReplicaManager:
-    """Of the manager's public methods, only ``turn``, ``skip_ticks``, ``moved_to``,
-    ``record_backups`` and ``renew_tokens`` change its state.
+    """Runs all replicas of one node.
+
+    Of its public methods, only ``turn``, ``skip_ticks``, ``moved_to``, ``record_backups`` and
+    ``renew_tokens`` change its state.
     """
 
     def __init__(

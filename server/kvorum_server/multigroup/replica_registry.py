@@ -53,8 +53,8 @@ from kvorum_server.types import (
 
 
 class ReplicaRegistry:
-    """``retired`` has each group's last removed replica id, so that a delayed message cannot create
-    that replica again.
+    """The replicas of one node. ``retired`` has each group's last removed replica id, so that a
+    delayed message cannot create that replica again.
 
     `leader_address` returns the address of a group's leader. The other callbacks are passed to
     ``CatalogMachine``.

@@ -80,8 +80,8 @@ class ConnectionWatches:
 
 
 class WatchManager:
-    """Serves watches from the applied state of leaders and followers alike. `replicas` is not
-    copied, so later changes are visible.
+    """The client watches of one node, served from the applied state of leaders and followers alike.
+    `replicas` is not copied, so later changes are visible.
     """
 
     def __init__(

@@ -10,7 +10,7 @@ BACKUPS_FILE = "backups.json"
 
 
 class LastBackups(BackupTimes):
-    """The times are informational, so I/O errors are ignored."""
+    """Backup times that survive a restart. They are informational, so I/O errors are ignored."""
 
     def __init__(self, data: Path) -> None:
         super().__init__()

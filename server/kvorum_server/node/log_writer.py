@@ -23,9 +23,9 @@ PROBE_SECONDS: Final = 5.0
 
 
 class LogWriter:
-    """`sync` starts a sync and calls its argument on completion. `appended` receives the sequence
-    number of the newest durable write. `disk_full` receives the error message and the number of
-    waiting writes.
+    """Writes records to the write-ahead log. `sync` starts a sync and calls its argument on
+    completion. `appended` receives the sequence number of the newest durable write. `disk_full`
+    receives the error message and the number of waiting writes.
     """
 
     def __init__(

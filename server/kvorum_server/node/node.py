@@ -86,7 +86,7 @@ HEALTH_SECONDS = 0.15
 
 
 class Node:
-    """``await Node(config).run()`` returns the exit code of the process."""
+    """One running node. ``await Node(config).run()`` returns the exit code of the process."""
 
     def __init__(self, config: Config) -> None:
         self.config = config

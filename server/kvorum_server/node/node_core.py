@@ -122,7 +122,9 @@ class Driver(Protocol):
 
 
 class NodeCore:
-    """`now` is always monotonic time in seconds."""
+    """Connects a node's replicas to its open log and engine, and to its peers and clients. `now` is
+    always monotonic time in seconds.
+    """
 
     def __init__(
         self,

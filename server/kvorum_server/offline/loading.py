@@ -64,7 +64,7 @@ class RestoredGroup:
 
 
 class BackupLoader:
-    """Fills a new engine, and sets each group's initial log index and revision.
+    """Loads a backup into a new engine, and sets each group's initial log index and revision.
 
     ``restored_meta`` explains `revision_bump` and `revision_min`.
     """

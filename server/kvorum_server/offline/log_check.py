@@ -34,9 +34,11 @@ from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 
 @dataclass(slots=True)
 class LogCheck:
-    """``replicas`` is empty if the log cannot be replayed to its end. ``records`` counts the
-    records by type, and ``entries`` counts all stored entries, including overwritten ones.
-    ``locations`` maps each (group, index) to the file and offset of the last write with that entry.
+    """Reads and verifies a stopped node's write-ahead log, and holds the results.
+
+    ``replicas`` is empty if the log cannot be replayed to its end. ``records`` counts the records
+    by type, and ``entries`` counts all stored entries, including overwritten ones. ``locations``
+    maps each (group, index) to the file and offset of the last write with that entry.
     """
 
     findings: Findings

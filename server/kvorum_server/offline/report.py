@@ -18,7 +18,7 @@ REMEDY = 'To repair this node, see "Repair" in docs/operate/backup-and-repair.md
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``offset`` is in bytes, or None if it does not apply."""
+    """One instance of corruption. ``offset`` is in bytes, or None if it does not apply."""
 
     file: str
     offset: int | None
@@ -47,7 +47,9 @@ class Findings:
 
 @dataclass(slots=True)
 class ReplicaReport:
-    """``commit``, ``applied``, ``checkpoint``, ``log_first`` and ``log_last`` are log indexes.
+    """The part of the ``verify`` report that describes one replica.
+
+    ``commit``, ``applied``, ``checkpoint``, ``log_first`` and ``log_last`` are log indexes.
     ``applied`` is None if the state is lost or could not be read. ``vote`` is a replica id, or 0.
     ``outgoing`` has the old voters during a membership change. ``rows`` has the row count of each
     table. ``skipped`` has the indexes that ``recover --skip-entry`` has marked.
@@ -73,7 +75,9 @@ class ReplicaReport:
 
 @dataclass(slots=True)
 class DirectoryReport:
-    """``boot`` counts the node's starts. ``segments`` counts the log's files with data, and
+    """The result of ``kvorum-server verify`` for one data directory.
+
+    ``boot`` counts the node's starts. ``segments`` counts the log's files with data, and
     ``spare_segments`` the preallocated ones. ``writes`` and ``entries`` are totals for the log, and
     ``records`` has the number of records of each type.
     """

@@ -208,7 +208,9 @@ class Dialling:
 
 
 class PeerStreams:
-    """The callback `post` queues an event for the next turn. `dial` receives a peer's address, and
+    """Manages all streams between a node and its peers.
+
+    The callback `post` queues an event for the next turn. `dial` receives a peer's address, and
     must keep connecting to that address. `expelled` is called with the reason if a rejected
     handshake or a removal must stop this node.
     """

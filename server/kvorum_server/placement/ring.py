@@ -40,8 +40,10 @@ K = TypeVar("K")
 
 @dataclass(frozen=True, slots=True)
 class RingNode:
-    """``number`` is a small integer that the cluster assigns to each member. It is hashed to
-    compute the node's positions on the ring.
+    """A node on the consistent hashing ring.
+
+    ``number`` is a small integer that the cluster assigns to each member. It is hashed to compute
+    the node's positions on the ring.
     """
 
     identity: NodeId

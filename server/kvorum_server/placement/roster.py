@@ -31,8 +31,8 @@ MEMBERS_MAX = 64
 
 @dataclass(slots=True)
 class Roster:
-    """Each node in a placement has a *seat*. A method that cannot make its change raises
-    CatalogRejection.
+    """The cluster's member list and placements. Each node in a placement has a *seat*. A
+    method that cannot make its change raises CatalogRejection.
 
     A node passes through these states:
 

@@ -186,7 +186,9 @@ class RoundRobin(Generic[Item]):
 
 
 class ReadQueue:
-    """`on_blocked` is called when a lock or an overdue key makes a query wait."""
+    """The pending queries of one replica. `on_blocked` is called when a lock or an overdue key
+    makes a query wait.
+    """
 
     def __init__(
         self, replica: ReplicaBase, config: Config, *, on_blocked: Callable[[], None]

@@ -38,7 +38,9 @@ SNAPSHOT_REQUEST_TICKS = 8
 
 
 class SnapshotTransfers:
-    """`new_transfer` and `new_space` return ids that are unique on this node."""
+    """One replica's transfers. `new_transfer` and `new_space` return ids that are unique on this
+    node.
+    """
 
     def __init__(
         self,

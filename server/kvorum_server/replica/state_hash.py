@@ -93,7 +93,9 @@ def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
 
 
 class StateHasher:
-    """Reads an engine snapshot in steps while the state keeps changing. The total cost is that of a
+    """Computes the hash of a replica's state incrementally.
+
+    It reads an engine snapshot in steps while the state keeps changing. The total cost is that of a
     scan of all rows.
 
     >>> from tests.kit.memory_engine import MemoryEngine

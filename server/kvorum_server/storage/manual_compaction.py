@@ -32,7 +32,7 @@ TOMBSTONE_BYTES = 64
 
 
 class ManualCompaction:
-    """``run`` blocks its thread; another thread may call ``cancel``."""
+    """Compacts all of `database`. ``run`` blocks its thread; another thread may call ``cancel``."""
 
     def __init__(self, database: Rdict) -> None:
         self._database = database

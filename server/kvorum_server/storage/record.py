@@ -92,7 +92,7 @@ class RecordKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """``boot`` counts the node's starts, from 1."""
+    """The node's random 64-bit identity. ``boot`` counts the node's starts, from 1."""
 
     identity: NodeId
     boot: int
@@ -107,8 +107,8 @@ class BootstrapRecord:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaCreated:
-    """The new replica is empty. ``configuration`` is the group's membership until a log entry
-    changes it.
+    """Records that an empty replica was created on this node. ``configuration`` is the group's
+    membership until a log entry changes it.
     """
 
     group: GroupId

@@ -32,7 +32,7 @@ def retained_name(number: int) -> str:
 
 
 class RetainedSegments:
-    """`live` locates the entries of all segments."""
+    """The retained segments of one log. `live` locates the entries of all segments."""
 
     def __init__(self, disk: Disk, live: LiveEntries) -> None:
         self._disk = disk

@@ -468,7 +468,9 @@ class RocksEngine:
 
 
 class RocksSnapshot:
-    """Until the next write to the engine, the snapshot reads directly from the engine. Just before
+    """A read-only, point-in-time view of a :class:`RocksEngine`.
+
+    Until the next write to the engine, the snapshot reads directly from the engine. Just before
     that write, the engine creates a RocksDB iterator for the snapshot. An iterator sees the data as
     of its creation, so the snapshot uses that iterator for all later reads. A bulk snapshot gets
     its iterators immediately.

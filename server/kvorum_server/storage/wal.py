@@ -54,7 +54,7 @@ REWRITE_DIVISOR = 4
 
 
 class WriteAheadLog:
-    """Created by :meth:`open`.
+    """An open write-ahead log, created by :meth:`open`.
 
     The log is a sequence of segments, numbered from ``0000000000000001.wal``. They are created
     atomically, filled with zeros, and usually in advance.

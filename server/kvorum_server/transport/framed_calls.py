@@ -37,7 +37,7 @@ cover the time to copy all other partitions.
 
 
 class FramedCall:
-    """Handlers use this object in the same way as a gRPC call.
+    """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call.
 
     `answered` is called before the first response. `recheck` authorizes the caller again.
     """

@@ -64,8 +64,9 @@ class End(Protocol):
 
 
 class Listener:
-    """`handlers` serve frames, by method name. `http` creates the protocol of an HTTP/1.1
-    connection.
+    """Accepts connections and routes each to the server for its protocol.
+
+    `handlers` serve frames, by method name. `http` creates the protocol of an HTTP/1.1 connection.
     """
 
     def __init__(

@@ -81,7 +81,9 @@ class _BySource:
 
 
 class UnauthenticatedConnections:
-    """Methods that return connections have evicted them at a limit. The caller must close them.
+    """Limits the memory of unauthenticated connections, and the file descriptors of all.
+
+    Methods that return connections have evicted them at a limit. The caller must close them.
 
     The limit on the connections' total overhead is sized for `clients_max` TLS connections, or for
     ``TLS_CONNECTIONS_MIN`` if that is more.

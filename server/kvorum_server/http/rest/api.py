@@ -36,8 +36,10 @@ class Operation(NamedTuple):
 
 
 class RestApi:
-    """`hosts` returns the names allowed in a request's ``Host`` header. IP addresses and
-    ``localhost`` are always allowed.
+    """Serves the REST API on one node, and checks the client's permissions for each request.
+
+    `hosts` is a function that returns the names allowed in a request's ``Host`` header. IP
+    addresses and ``localhost`` are always allowed.
     """
 
     def __init__(

@@ -12,7 +12,9 @@ from kvorum_server.http.rest.urls import Parameters
 
 @dataclass(frozen=True, slots=True)
 class RestCall:
-    """``client`` has the permissions of the request's user."""
+    """A request and the objects that serve it. ``client`` has the permissions of the request's
+    user.
+    """
 
     request: web.Request
     parameters: Parameters

@@ -65,9 +65,10 @@ def _id_of(positions: Sequence[Position]) -> dict[int, tuple[int, int]]:
 
 
 class EventOutput:
-    """Each event has an ID from which a client can resume without missing or repeating a change.
+    """Sends the changes of one watch as server-sent events. Each event has an ID from which a
+    client can resume without missing or repeating a change.
 
-    `group_of` returns the partition of a key.
+    `group_of` is a function that returns the partition of a key.
     """
 
     def __init__(self, exchange: RestExchange, group_of: Callable[[bytes], int]) -> None:

@@ -55,7 +55,7 @@ def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags
 
 
 class Preconditions:
-    """An instance is false if both headers are absent."""
+    """A request's ``If-Match`` and ``If-None-Match``. An instance is false if both are absent."""
 
     def __init__(self, request: web.Request) -> None:
         self._match = parse_tags(request, "If-Match", accepts_weak=False)

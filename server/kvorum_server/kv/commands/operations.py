@@ -48,7 +48,7 @@ _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 
 class Operations:
-    """This class checks the locks, and the caller commits the revision."""
+    """Executes the operations. It checks the locks, and the caller commits the revision."""
 
     __slots__ = ("_history", "_leases", "_locks", "_overlay", "_sweep", "_versions")
 

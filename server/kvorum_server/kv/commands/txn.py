@@ -43,7 +43,9 @@ class Path:
 
 
 class TxnExecution:
-    """All compares and operations of one txn share these limits:
+    """Executes one txn.
+
+    All compares and operations share these limits:
 
     * ``range_keys_max`` limits the keys that are compared or deleted. From feature level 6,
       compares and atomic range deletions each have the higher limit ``sweep.sweep_keys_max``,

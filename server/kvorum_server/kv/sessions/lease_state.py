@@ -6,7 +6,7 @@ from kvorum_server.kv.rows import LEASE_ROW, encoded_owner, owner_in
 
 
 class LeaseState(NamedTuple):
-    """``deadline`` is in log time."""
+    """One lease. ``deadline`` is in log time."""
 
     ttl_ms: int
     deadline: int

@@ -19,7 +19,7 @@ deleted TTLs.
 
 
 class TtlIndex:
-    """``store`` writes the changes of an entry."""
+    """The indexed leases of one partition. ``store`` writes the changes of an entry."""
 
     __slots__ = (
         "_changed",

@@ -36,7 +36,7 @@ FORGET_STEP_MS = 1000
 
 
 class Decision(NamedTuple):
-    """``since`` is the log time of the decision."""
+    """The outcome of a transaction. ``since`` is the log time of the decision."""
 
     identity: TransactionId
     outcome: TransactionOutcome

@@ -56,9 +56,11 @@ SLACK = 10
 
 
 class Cleaner:
-    """The history to delete consists of watch events and old versions of keys. The cleaner reads
-    the events, oldest first, to find the versions to delete. The cost is therefore proportional to
-    the number of writes.
+    """Deletes one replica's compacted history from storage, in batches.
+
+    The history consists of watch events and old versions of keys. The cleaner reads the events,
+    oldest first, to find the versions to delete. The cost is therefore proportional to the number
+    of writes.
 
     The cleaner saves its position in storage, and continues from there after a restart.
     """

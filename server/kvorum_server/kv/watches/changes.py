@@ -26,8 +26,8 @@ MARK_EVENTS = 1024
 
 
 class Changes:
-    """Reads events in order. The newest events come from memory, and older ones from the storage
-    engine.
+    """Reads the watch events of one group in order. The newest events come from memory, and older
+    ones from the storage engine.
 
     Before reading events, the caller must write all applied log entries to the storage engine.
     """

@@ -94,7 +94,7 @@ class Subscribers:
 
 
 class WatchGroup:
-    """``position`` may be in the future."""
+    """Watches that need the same event next. Its ``position`` may be in the future."""
 
     __slots__ = ("_index", "_queued", "_subscribers", "count", "position")
 
@@ -192,7 +192,7 @@ def _join(events: list[bytes]) -> Iterator[bytes]:
 
 
 class GroupWatches:
-    """``members`` includes the paused watches."""
+    """The watches that this node serves for one group. ``members`` includes the paused ones."""
 
     __slots__ = ("_positions", "_queued", "_watch_groups", "members")
 

@@ -59,7 +59,7 @@ SHUTDOWN_PING: Final = b"shutdown"
 
 
 class Http2Connection:
-    """`wake` is called when :meth:`data_to_send` has bytes for the socket."""
+    """One connection. `wake` is called when :meth:`data_to_send` has bytes for the socket."""
 
     def __init__(
         self,

@@ -85,8 +85,10 @@ class PlainQueue:
 
 
 class PlainCall(asyncio.Transport):
-    """To the HTTP/1.1 server, this object is the asyncio transport of a client connection. It
-    delivers the request in HTTP/1 format, and converts the server's response to HTTP/2.
+    """An adapter that lets the node's HTTP/1.1 server handle one non-gRPC HTTP/2 request.
+
+    To the HTTP/1.1 server, this object is the asyncio transport of a client connection. It delivers
+    the request in HTTP/1 format, and converts the server's response to HTTP/2.
 
     The whole response is buffered even if the client reads slowly, unless the request handler calls
     :meth:`leave_queue`. The buffered bytes count against the node's limit on unsent replies.

@@ -90,8 +90,9 @@ class Rejection:
 
 
 class Router:
-    """``methods`` is keyed by path. ``open_plain`` returns the handler of a request that is not
-    gRPC.
+    """Authorizes each call on one HTTP/2 connection, and selects its handler by the request path.
+
+    ``methods`` is keyed by path. ``open_plain`` returns the handler of a request that is not gRPC.
     """
 
     def __init__(

@@ -58,8 +58,8 @@ class Tasks:
 
 
 class TaskCall:
-    """The coroutine starts when the first request message or the half-close arrives, and is
-    cancelled if the call is cancelled.
+    """A gRPC call that is served by a coroutine. The coroutine starts when the first request
+    message or the half-close arrives, and is cancelled if the call is cancelled.
 
     At most one request message is buffered for the coroutine. HTTP/2 flow control holds back
     further messages until the coroutine has read that message. If `is_stepped`, the coroutine runs
