@@ -24,6 +24,9 @@ async def retried(stubs, method, request, timeout=None):
             is_transient = error.code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
             if not is_transient and error.details() != SESSION_EXPIRED.message:
                 raise
+        # A cancelled call still writes. Retries at a fixed rate would keep a slow node overloaded.
+        if timeout is not None:
+            timeout *= 1.5
     raise AssertionError("there are no nodes")
 
 
