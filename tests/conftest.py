@@ -60,6 +60,8 @@ LONGEST_FILES = (
     "tests/integration/cluster/test_moving_partitions.py",
     "tests/integration/cluster/test_faults.py",
     "tests/integration/cli/test_bench.py",
+    "tests/deploy/test_prometheus.py",
+    "tests/soak/test_soak.py",
 )
 """The files that start first, so that no worker finishes long after the others."""
 
