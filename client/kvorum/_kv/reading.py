@@ -7,7 +7,6 @@ a stale read, which takes load off the leaders.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from datetime import datetime
 from typing import Literal
 
 from kvorum._core import scan as _scan
@@ -272,30 +271,6 @@ class ReadMethods(ClientBase):
             calls.append(self._caller.start_query(route, query, RANGE, timeout))
         pages = await self._caller.finish_all(calls)
         return sum(page.count for page in pages)
-
-    async def restore_point(
-        self, *, prefix: Bytes = b"", timeout: Duration | None = None
-    ) -> int | datetime:
-        """Return a value for `revert(to=...)` that stands for the current state of the keys.
-
-        The value comes from the cluster, so it does not depend on this machine's clock.
-
-        Args:
-            prefix: The prefix of the keys that may be reverted.
-            timeout: The deadline in seconds.
-
-        Returns:
-            A revision, or the cluster's time if the prefix spans partitions.
-
-        Example::
-
-            point = await kv.restore_point(prefix="trial/")
-            await kv.put("trial/color", "red")
-            assert (await kv.revert(prefix="trial/", to=point)).deleted == 1
-        """
-        first, range_end = range_of(None, None, prefix)
-        timeline = await Timeline.of(self._caller, first, range_end, timeout, "restore_point")
-        return await timeline.restore_point()
 
     def watch(
         self,

@@ -8,7 +8,7 @@ revision or a time.
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from kvorum._core.results import HISTORY, TIME
@@ -114,12 +114,8 @@ class Timeline:
             await self._check_own_clock(point)
         results = await self.resolve(to_microseconds(point))
         # A group whose first dated write is after `point` is at its last undated revision, but only
-        # if `point` is known to follow all undated revisions. Those precede the dated revisions of
-        # every group. It is therefore enough that some group has a dated revision at `point`, or
-        # that `point` is the instant before the first dated write.
-        follows_undated = any(result.revision for result in results.values())
-        if to_microseconds(point) == _last_undated_us(results.values()):
-            follows_undated = True
+        # if `point` is known to follow all undated revisions.
+        follows_undated = await self._follows_undated(to_microseconds(point), results)
         found = {}
         for group, result in results.items():
             if result.revision:
@@ -130,6 +126,27 @@ class Timeline:
                 raise _too_old(point, list(results.values()))
         return found
 
+    async def _follows_undated(self, time_us: int, results: dict[int, TimeResult]) -> bool:
+        """Return whether `time_us`, which gave `results`, is known to follow all undated revisions.
+
+        Those precede the dated revisions of every group, so it is enough that any group has a dated
+        revision at `time_us`, or that `time_us` is the instant before the first dated write.
+        """
+        if any(result.revision for result in results.values()):
+            return True
+        if time_us == _last_undated_us(results.values()):
+            return True
+        groups = (await self.caller.table("history", self.timeout)).groups
+        is_compacted = not all(result.undated_revision for result in results.values())
+        if is_compacted or len(groups) == len(results):
+            return False
+        everywhere = await replace(self, groups=groups).query_time(time_us)
+        return any(result.revision for result in everywhere.values())
+
+    async def has_dated_revision(self) -> bool:
+        # The time 0 precedes the history, so each result has the oldest available time.
+        return any(result.oldest_us for result in (await self.query_time(0)).values())
+
     async def restore_point(self) -> int | datetime:
         """Return a point after all earlier writes and before all later ones."""
         if len(self.groups) == 1:
@@ -138,18 +155,6 @@ class Timeline:
         # Wait until the slowest clock has passed the result, so that later writes get later times.
         await asyncio.sleep((max(clocks) - min(clocks) + 1) / 1e6)
         return from_microseconds(max(clocks))
-
-    async def readable_point(self, point: datetime) -> datetime:
-        """Return a time that `at` accepts for the state at `point`, a result of `restore_point`.
-
-        In a new or restored cluster, `at` accepts no time earlier than the instant before the first
-        dated write. An earlier `point` has the same state, so it is moved to that instant.
-        """
-        results = (await self.query_time(to_microseconds(point))).values()
-        start_us = _last_undated_us(results)
-        if start_us and all(result.undated_revision for result in results):
-            return from_microseconds(start_us)
-        return point
 
     async def compacted_revision(self, group: int) -> int:
         """Return the last revision of `group` whose changes are no longer listed, or 0."""

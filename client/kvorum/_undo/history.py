@@ -161,7 +161,8 @@ class Selection:
         An error is suppressed, because the history must stay readable if a clock was wrong.
         """
         with suppress(Compacted, FutureRevision, InvalidRequest):
-            return (await replace(self.timeline, groups=(group,)).at(moment))[group]
+            results = await replace(self.timeline, groups=(group,)).resolve(to_microseconds(moment))
+            return results[group].revision
         return 0
 
     async def _of_group(self, group: int, newest: int, limit: int) -> AsyncIterator[HistoryEvent]:

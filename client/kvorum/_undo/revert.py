@@ -4,15 +4,19 @@ import inspect
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from datetime import datetime
 from typing import BinaryIO
 
 from kvorum._errors import (
     Compacted,
     Conflict,
     DeadlineExceeded,
+    DiskFull,
     InvalidRequest,
     KvorumError,
+    LimitExceeded,
     PartlyReverted,
+    PermissionDenied,
     RevertConflict,
     Unavailable,
 )
@@ -20,7 +24,7 @@ from kvorum._io.caller import partly_applied
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline
-from kvorum._operations import Put
+from kvorum._operations import Put, RecipeKey, range_of
 from kvorum._transactions.transactions import Transaction
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum._undo.plan import Revert, Row, differences
@@ -48,6 +52,42 @@ TTLS_NOT_RECORDED = (
 
 
 class RevertMethods(KeyValue):
+    async def restore_point(
+        self, *, prefix: Bytes = b"", timeout: Duration | None = None
+    ) -> int | datetime:
+        """Return a value for `revert(to=...)` that stands for the current state of the keys.
+
+        The value comes from the cluster, so it does not depend on this machine's clock. If the
+        prefix spans partitions and nothing was written since the cluster was created or restored,
+        this method starts the history by writing and deleting a reserved key. That write requires
+        permission on the prefix, and waits up to `timeout` for free space. If the cluster rejects
+        the write, `revert` rejects the result, and its error names the time to use instead.
+
+        Args:
+            prefix: The prefix of the keys that may be reverted.
+            timeout: The deadline in seconds.
+
+        Returns:
+            A revision, or the cluster's time if the prefix spans partitions.
+
+        Example::
+
+            point = await kv.restore_point(prefix="trial/")
+            await kv.put("trial/color", "red")
+            assert (await kv.revert(prefix="trial/", to=point)).deleted == 1
+        """
+        first, range_end = range_of(None, None, prefix)
+        timeline = await Timeline.of(self._caller, first, range_end, timeout, "restore_point")
+        if len(timeline.groups) > 1 and not await timeline.has_dated_revision():
+            # The history starts at the first dated write, so the current time would precede it.
+            # The marker has the layout of a recipe's key, so that permission on `prefix` covers it.
+            marker = RecipeKey(b"\x00restore_point\x00%s\x00" % (self._caller.name_prefix + first))
+            # The caller may be about to free space with a delete, which must not be prevented.
+            with suppress(DiskFull, LimitExceeded, PermissionDenied):
+                await self.put(marker, b"", timeout=timeout)
+                await self.delete(marker, timeout=timeout)
+        return await timeline.restore_point()
+
     async def revert(
         self,
         key: Bytes | None = None,

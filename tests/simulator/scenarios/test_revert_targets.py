@@ -2,10 +2,12 @@
 
 import asyncio
 import io
+from datetime import timedelta
 
 import pytest
 
-from kvorum import DeleteRange, FutureRevision, SeveralPartitions
+from kvorum import Compacted, DeleteRange, FutureRevision, SeveralPartitions
+from kvorum._operations import RESERVED, RecipeKey
 from kvorum._undo import review as revert_review
 from kvorum._undo import target as revert_target
 from kvorum_cli.commands.importing import Spool, Writer
@@ -131,5 +133,33 @@ def test_undo_hint_of_the_first_write_to_a_cluster_is_in_the_history():
         writer = Writer(spool)
         await writer.run(kv)
         assert (await kv.revert(prefix="imported", to=writer.hint.point)).deleted == 1
+
+    run_client(program)
+
+
+@pytest.mark.parametrize("namespace", [None, "team"])
+def test_restore_point_before_the_first_write_is_accepted_but_an_earlier_time_is_not(namespace):
+    async def program(kv):
+        point = await kv.restore_point()
+        assert not (await kv.revert(everything=True, to=point)).writes
+        assert not await kv.history(prefix="")
+        assert not await kv.count(prefix=RecipeKey(RESERVED))
+        await kv.put_many({f"a/{number}": "" for number in range(12)})
+        for selection in ({"prefix": "a/"}, {"key": "a/0"}):
+            with pytest.raises(Compacted):
+                await kv.revert(**selection, to=point - timedelta(seconds=1))
+        assert (await kv.revert(prefix="a/", to=point.isoformat())).deleted == 12
+
+    run_client(program, namespace=namespace)
+
+
+def test_restore_point_before_the_first_write_of_a_partition_reverts_a_single_key():
+    async def program(kv):
+        await kv.put("other", "")
+        point = await kv.restore_point()
+        for key in map(str, range(12)):
+            assert await kv.get(key, revision=point) is None
+            await kv.put(key, "")
+            assert (await kv.revert(key, to=point)).deleted == 1
 
     run_client(program)
