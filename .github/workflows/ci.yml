@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
@@ -15,7 +17,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ github.event_name == 'schedule' && 180 || 90 }}
     container:
       # .ci/run installs Debian's packages as root.
       image: buildpack-deps:bookworm
@@ -32,6 +34,9 @@ jobs:
           init-shell: none
       # The workspace belongs to the runner's user, not to root.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - if: github.event_name == 'schedule'
+        name: Select all rotated cases
+        run: echo "ROTATION_COMMIT=" >> "$GITHUB_ENV"
       - run: bash .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4

@@ -29,8 +29,11 @@ def comparison(options: Sequence[str], tmp_path: Path) -> Iterator[Comparison]:
 
 
 @pytest.mark.parametrize(
-    ("options", "seed", "count"), [((), 1, 3500), (TAGGED, 2, 1500)], ids=["plain", "tagged"]
+    ("options", "seed", "count"),
+    [((), 1, 1500), (TAGGED, 2, 1500), ((), 1, 3500)],
+    ids=["plain", "tagged", "long"],
 )
+@pytest.mark.rotated(after=2)
 def test_random_requests_show_no_undocumented_difference(
     comparison: Comparison, seed: int, count: int
 ) -> None:

@@ -94,7 +94,7 @@ def uncached(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Installation]
         yield installation
 
 
-@pytest.fixture(scope="module", params=["cached", "uncached"])
+@pytest.fixture(scope="module", params=["uncached", "cached"])
 def installation(request: pytest.FixtureRequest) -> Installation:
     found: Installation = request.getfixturevalue(request.param)
     return found
@@ -239,6 +239,7 @@ async def test_concurrent_updates_of_one_version_have_one_winner(
         assert current in results
 
 
+@pytest.mark.rotated(after=1)
 async def test_paged_list_returns_thousands_of_objects_from_one_snapshot(
     api: ApiClient, config_maps: str, kubectl: Kubectl
 ) -> None:
@@ -416,6 +417,7 @@ async def test_cluster_restored_from_etcdctl_snapshot_has_all_objects(tmp_path: 
 
 
 @pytest.mark.slow
+@pytest.mark.rotated
 async def test_api_server_with_200_mebibytes_of_secrets_is_ready_after_restart(
     tmp_path: Path,
 ) -> None:
@@ -483,6 +485,7 @@ class Writers:
         await eventually(is_reached, "more objects are created")
 
 
+@pytest.mark.rotated(after=1)
 async def test_killing_leaders_loses_no_object_and_no_watch_event(
     installation: Installation, api: ApiClient, config_maps: str
 ) -> None:
@@ -569,6 +572,7 @@ async def deleted_then_reverted(installation: Installation, api: ApiClient) -> A
     assert "obsolete" not in stored
 
 
+@pytest.mark.rotated(after=1)
 async def test_compaction_by_api_server_expires_resource_versions_but_not_undo(
     installation: Installation, api: ApiClient, config_maps: str, tmp_path: Path
 ) -> None:

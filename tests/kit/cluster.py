@@ -26,6 +26,7 @@ WAIT_TIMEOUT_SECONDS = 30.0
 LONG_TTL = 120.0
 """The TTL of a lease that must outlast a failover on a stalled machine."""
 POLL_SECONDS = 0.02
+POLL_SECONDS_MAX = 0.2
 RESERVATIONS_MAX = 16
 PORT_SHARES_MAX = 32
 CONSECUTIVE_PORTS_MAX = 100
@@ -61,10 +62,12 @@ UNREACHABLE = f"127.0.0.1:{_bound_socket.getsockname()[1]}"
 
 async def eventually(condition: Callable[[], Awaitable[bool]], description: str) -> None:
     """Wait until `condition` is true. On timeout, fail with `description` in the message."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
+    started = time.monotonic()
     while not await condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {description}"
-        await asyncio.sleep(POLL_SECONDS)
+        waited = time.monotonic() - started
+        assert waited < WAIT_TIMEOUT_SECONDS, f"timed out waiting until {description}"
+        # A long wait polls less often, because the checks compete with the nodes for the CPU.
+        await asyncio.sleep(min(POLL_SECONDS + waited / 10, POLL_SECONDS_MAX))
 
 
 @dataclass(frozen=True, slots=True)

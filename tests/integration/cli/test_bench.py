@@ -32,6 +32,7 @@ def test_short_benchmark_reports_measurements(tmp_path: Path) -> None:
     assert measurement["failures"] == 0
 
 
+@pytest.mark.rotated
 def test_etcd_benchmark_runs_every_workload_of_the_go_client(tmp_path: Path) -> None:
     if reason := go_client.missing() or EtcdSystem.missing():
         pytest.skip(reason)
@@ -42,6 +43,7 @@ def test_etcd_benchmark_runs_every_workload_of_the_go_client(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.rotated
 def test_recipes_benchmark_compares_partitions_without_other_systems(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "recipes", "--rows", "across-1")
     assert result["baseline_name"] == "one partition"
@@ -59,6 +61,7 @@ def test_recipes_benchmark_without_a_program_exits_with_a_remedy(tmp_path: Path)
 
 
 @pytest.mark.slow
+@pytest.mark.rotated
 def test_limits_benchmark_counts_the_writes_of_the_hits(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "limits")
     (writes,) = result["rounds"]["writes per hit"]
@@ -66,12 +69,14 @@ def test_limits_benchmark_counts_the_writes_of_the_hits(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.rotated
 def test_availability_benchmark_serves_all_clients_after_a_failover(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "availability", "--rows", "clients", "--clients", "10")
     assert result["rounds"]["kill-clients: failed puts"] == [0]
 
 
 @pytest.mark.slow
+@pytest.mark.rotated
 def test_window_benchmark_measures_three_lifetimes(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "window", "--keys", "300")
     assert sum(name.startswith("longest") for name in result["rounds"]) == 3

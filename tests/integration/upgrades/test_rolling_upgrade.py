@@ -27,7 +27,7 @@ from tests.integration.support.released import RELEASES, Release, raise_level, w
 from tests.integration.upgrades import upgrade_load
 from tests.integration.upgrades.upgrade_load import ACCOUNTS, LARGE, number_in
 from tests.kit.cluster import (
-    POLL_SECONDS,
+    POLL_SECONDS_MAX,
     Cluster,
     NodeProcess,
     eventually,
@@ -176,7 +176,7 @@ class Operator:
         while time.monotonic() < deadline:
             if await condition():
                 return
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(POLL_SECONDS_MAX)
         self.tell_loads("hold")
         self.history.may_grow.clear()
         try:
