@@ -159,7 +159,12 @@ def _entry(title: str, definition: Definition, level: str = "##") -> Iterator[st
                 if name.endswith("Error") or name in _exports("kvorum")
             ]
             yield f"Subclass of `{'`, `'.join(bases)}`." if bases else ""
-            fields = [ast.unparse(one) for one in node.body if isinstance(one, ast.AnnAssign)]
+            # A field with a docstring has its own entry.
+            fields = [
+                ast.unparse(member.node)
+                for member in _definitions(definition.module, node.body)
+                if isinstance(member.node, ast.AnnAssign) and not member.docstring
+            ]
             fields = [field.partition(" = field(")[0] for field in fields if field[0] != "_"]
             yield _code("\n".join(fields)) if fields else ""
     elif definition.name != "__version__":
@@ -197,12 +202,16 @@ def pages() -> dict[str, str]:
         contents[page][title] = blocks
     texts = {}
     for page, entries in contents.items():
+        body = "\n\n".join(block for entry in entries.values() for block in entry if block)
+        introduction = "Part of the [SDK reference](../sdk.md)."
+        if "async def" in body or "await " in body:
+            introduction += " With `Client`, omit `await` and `async`."
         blocks = [
             f"# {PAGES[page][0]}",
             "<!-- Generated from the docstrings by `make fix`. -->",
-            "Part of the [SDK reference](../sdk.md). With `Client`, omit `await` and `async`.",
+            introduction,
             " ·\n".join(f"[`{title}`](#{title.lower().replace('.', '')})" for title in entries),
-            *(block for entry in entries.values() for block in entry if block),
+            body,
         ]
         texts[f"docs/reference/sdk/{page}.md"] = "\n\n".join(blocks) + "\n"
     return texts

@@ -24,6 +24,7 @@ from kvorum._core.link import SILENCE_SECONDS, Link, LinkState
 from kvorum._core.route import ALL_WAITING, Route
 
 Balancing: TypeAlias = Literal["sticky", "round_robin", "least_loaded"]
+"""How a client chooses among the replicas that can serve a read or a watch."""
 
 
 class Balancer:

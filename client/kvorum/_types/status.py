@@ -133,7 +133,7 @@ class GroupStatus:
     compared_log_time_ms: int = 0
     """The value of `log_time_ms` at `compared_index`."""
     waiting: str = ""
-    """What a membership change is waiting for; empty if no change is blocked. Leaders only."""
+    """The reason why a membership change is blocked, or an empty string. Leaders only."""
     replicas: tuple[ReplicaStatus, ...] = ()
     """The members of the group, according to this replica."""
     write_quorum: int = 0

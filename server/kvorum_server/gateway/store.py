@@ -181,7 +181,7 @@ class Streams:
 
         async def on_start(wanted: WatchCreate, starts: Mapping[int, int]) -> None:
             if request.present:
-                # The first message tells the client that the watch was accepted. Its ``resume``
+                # The first message confirms that the watch was accepted. Its ``resume``
                 # field is empty, because resuming would skip the existing items.
                 await context.write(b"")
 
