@@ -1,19 +1,26 @@
 """List, remove and retry the jobs of a queue.
 
 Each change is one conditional txn for one job, so producers and consumers can keep running.
+
+Counts and listings do not wait for transactions. Otherwise a consumer that dies during its commit
+would block them, and a waiting read would in turn delay the commits of the other consumers.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal, TypeAlias, get_args
 
-from kvorum._errors import InvalidRequest
-from kvorum._io.caller import first_error
-from kvorum._operations import Compare, Delete, Field, Get, RecipeKey, as_seconds
+from kvorum._core.results import LEASE_REVOKE, RANGE
+from kvorum._errors import InvalidRequest, KvorumError
+from kvorum._io.caller import Pending, first_error
+from kvorum._kv.reading import allow_staleness
+from kvorum._operations import Compare, Delete, Field, Get, Operation, RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.job_keys import DIGITS, Keys, digits_of
-from kvorum._types import Duration, Item
+from kvorum._types import Duration, Item, ScanResult
+from kvorum_proto.command_pb2 import CommandBatch, Query, Range
 
 JobState: TypeAlias = Literal["waiting", "running", "delayed", "failed"]
 
@@ -86,37 +93,35 @@ class Repair:
 
     async def counts(self) -> QueueCounts:
         keys = self.keys
-        end = await self._next_id()
-        counts = []
-        for prefix in (keys.job, keys.held, keys.delayed, keys.failed, keys.consumer):
-            count = self.client.count(
-                prefix, prefix + end, max_staleness=self.max_staleness, timeout=self.timeout
-            )
-            counts.append(await count)
-        in_line, running, delayed, failed, consumers = counts
+        pages = await self._read(
+            Range(key=prefix, range_end=prefix_end(prefix), count_only=True)
+            for prefix in (keys.job, keys.held, keys.delayed, keys.failed, keys.consumer)
+        )
+        in_line, running, delayed, failed, consumers = (page.count for page in pages)
         # The counts are separate reads, so `running` may exceed `in_line`.
         return QueueCounts(max(0, in_line - running), running, delayed, failed, consumers)
 
-    async def _next_id(self) -> bytes:
-        """Return the lowest id that a future job can have.
-
-        A transaction that is adding a job locks all ids from this one on. A read of only the lower
-        ids is therefore not blocked, even if the client of that transaction has died.
-        """
+    async def _read(self, ranges: Iterable[Range]) -> list[ScanResult]:
+        """Return the first page of each of `ranges`, without waiting for transactions."""
         caller = self.client.caller
-        key = self.keys.payload
-        group = (await caller.table("scan", self.timeout)).group_of(key)
-        staleness_ms = None
-        if self.max_staleness is not None:
-            staleness_ms = round(as_seconds(self.max_staleness) * 1000)
-        revisions = await caller.revisions([group], key, b"", self.timeout, staleness_ms)
-        return digits_of(revisions[group] + 1)
+        queries = [Query(range=read) for read in ranges]
+        for query in queries:
+            query.range.ignores_locks = True
+            if self.max_staleness is not None:
+                allow_staleness(query, self.max_staleness)
+        table, timeout = await caller.connect("scan", self.timeout)
+        route = caller.route(table, self.keys.job, stale=self.max_staleness is not None)
+
+        def start(query: Query) -> Pending[ScanResult]:
+            return caller.start_query(route, query, RANGE, timeout)
+
+        return await caller.finish_each(start, queries)
 
     async def pages(self, state: JobState | None, limit: int) -> AsyncIterator[Iterable[JobInfo]]:
         """Yield up to `limit` jobs in `state`, ordered by id. A `limit` of 0 yields all."""
         listed = 0
         page_size = LISTED_PAGE_JOBS
-        if limit and state != "waiting":  # the pages of waiting jobs also have the running ones
+        if limit and state != "waiting":  # running jobs use up a part of these pages
             page_size = min(limit, page_size)
         async for jobs in self._ids(state, page_size):
             page = [job for job in await self._describe(jobs) if state in (None, job.state)]
@@ -139,33 +144,35 @@ class Repair:
             "delayed": keys.delayed,
             "failed": keys.failed,
         }[state]
-        start, end = prefix, prefix + await self._next_id()
+        read = Range(key=prefix, range_end=prefix_end(prefix), limit=page_size, keys_only=True)
         while True:
-            items = self.client.scan(
-                start,
-                end,
-                limit=page_size,
-                keys_only=True,
-                max_staleness=self.max_staleness,
-                timeout=self.timeout,
-            )
-            jobs = [item.key[-DIGITS:] async for item in items]
-            yield jobs
-            if len(jobs) < page_size:
+            (page,) = await self._read([read])
+            jobs = [item.key[-DIGITS:] for item in page.items]
+            yield await self._unclaimed(jobs) if state == "waiting" and jobs else jobs
+            if not page.more:
                 return
-            start = prefix + jobs[-1] + b"\x00"
+            read.key = page.next_key
+            # A job's id is the revision that added it, so the first page sets the end of the range.
+            read.range_end = min(read.range_end, prefix + digits_of(page.revision + 1))
+
+    async def _unclaimed(self, jobs: list[bytes]) -> list[bytes]:
+        """Return `jobs` without the running ones, which a transaction may have locked."""
+        held = self.keys.held
+        read = Range(key=held + jobs[0], range_end=prefix_end(held + jobs[-1]), keys_only=True)
+        (claims,) = await self._read([read])
+        running = {item.key[-DIGITS:] for item in claims.items}
+        return [job for job in jobs if job not in running]
 
     async def _describe(self, jobs: list[bytes]) -> list[JobInfo]:
         keys = self.keys
         prefixes = keys.payload, keys.deliveries, keys.held, keys.delayed, keys.failed
-        items = await self.client.get_many(
-            [prefix + job for job in jobs for prefix in prefixes],
-            max_staleness=self.max_staleness,
-            timeout=self.timeout,
-        )
+        pages = await self._read(Range(key=prefix + job) for job in jobs for prefix in prefixes)
+        items = {item.key: item for page in pages for item in page.items}
         described = []
         for job in jobs:
-            payload, counter, claim, delayed, failed = (items[prefix + job] for prefix in prefixes)
+            payload, counter, claim, delayed, failed = (
+                items.get(prefix + job) for prefix in prefixes
+            )
             if payload is None:  # it has been finished since it was listed
                 continue
             state: JobState = "waiting"
@@ -199,7 +206,7 @@ class Repair:
         delayed: Item | None = None
         while True:
             revision = 0 if delayed is None else delayed.mod_revision
-            then = list(deletes)
+            then: list[Operation] = [Get(keys.held + job), *deletes]
             if delayed is not None:
                 then += [Delete(keys.delayed + job), Delete(self._later_key(job, delayed))]
             result = await self.client.txn(
@@ -209,11 +216,23 @@ class Repair:
                 timeout=self.timeout,
             )
             if result.succeeded:
+                claim = result.results[0]
+                if isinstance(claim, Item):
+                    await self._revoke(claim.lease)
                 return True
             (found,) = result.results
             delayed = found if isinstance(found, Item) else None
             if revision == (0 if delayed is None else delayed.mod_revision):
                 return False  # the assumption was right, so the job is not in `state`
+
+    async def _revoke(self, lease: int) -> None:
+        """Revoke the lease of a removed job, so that the next renewal reveals the loss."""
+        batch = CommandBatch()
+        batch.submissions.add().lease_revoke.lease = lease
+        # The lease may have ended or belong to another user. The job has been removed regardless,
+        # and its consumer notices that when it finishes the job.
+        with suppress(KvorumError):
+            await self.client.caller.command_on(self.keys.job, batch, LEASE_REVOKE, self.timeout)
 
     def _conditions(self, job: bytes, state: JobState | None) -> list[Compare]:
         def exists(prefix: RecipeKey) -> Compare:

@@ -194,7 +194,7 @@ class Queue:
         """Count the jobs in each state.
 
         Each count is a separate read, so a job that changes its state during the call may be missed
-        or counted twice.
+        or counted twice. Unlike `size`, this does not wait for transactions that are committing.
 
         Args:
             max_staleness: Let any replica respond, as in `AsyncClient.get`.
@@ -246,7 +246,8 @@ class Queue:
         """Delete a job in any state.
 
         The consumer of a running job gets `LeaseLost` when it finishes the job, and its fenced
-        writes fail.
+        writes fail. Its `Job.lost` is set within a third of its `ttl`, if you are the same user or
+        may write all keys.
 
         Args:
             job_id: The id that `put` returned.

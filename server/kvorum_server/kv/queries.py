@@ -155,7 +155,7 @@ class Queries:
         # have committed in another partition. A transaction with newer locks cannot have.
         if kind == "get" and not query.get.revision:
             self._locks.check_read(query.get.key, query.asked_at)
-        elif kind == "range" and not query.range.revision:
+        elif kind == "range" and not (query.range.revision or query.range.ignores_locks):
             start, range_end = query.range.key, query.range.range_end
             if (
                 not self._locks.may_read_range(start, range_end)

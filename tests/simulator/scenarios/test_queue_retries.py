@@ -322,6 +322,19 @@ def test_listing_and_clearing_span_pages():
     run_client(program, partitions=1)
 
 
+def test_removal_of_a_running_job_cancels_its_block():
+    async def program(kv):
+        queue = kv.queue("q", ttl=3, cancel_on_loss=True)
+        job_id = await queue.put("job")
+        working = asyncio.create_task(hang(queue))
+        await asyncio.sleep(0.5)
+        assert await queue.remove(job_id)
+        with pytest.raises(LeaseLost):
+            await asyncio.wait_for(working, 3)
+
+    run_client(program)
+
+
 def test_removed_running_job_has_no_effects():
     async def program(kv):
         queue = kv.queue("q", retry_delay=1)
@@ -516,7 +529,7 @@ def test_append_of_an_older_client_blocks_producers_but_not_consumers():
     run_client(program)
 
 
-def test_stalled_finish_does_not_block_other_consumers():
+def test_stalled_finish_blocks_neither_other_consumers_nor_inspection():
     async def program(kv):
         queue = kv.queue("q")
         await queue.put_many(["stalled", "next"])
@@ -529,6 +542,13 @@ def test_stalled_finish_does_not_block_other_consumers():
             with pytest.raises(DeadlineExceeded):
                 await consume(queue, timeout=0)
             assert now() - started < 0.2
+            await asyncio.sleep(2)
+            for staleness in (None, 0, 1):
+                assert await queue.counts(max_staleness=staleness) == QueueCounts(0, 1, 0, 0, 0)
+                (listed,) = [info async for info in queue.jobs(max_staleness=staleness)]
+                assert (listed.id, listed.state) == (job.id, "running")
+            await queue.put("unwanted")
+            assert await queue.clear("waiting") == 1
             await commit()
             completion.transactions += 1
 
