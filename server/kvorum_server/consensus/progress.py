@@ -69,9 +69,6 @@ class Progress:
     """Whether the follower has lost its state; None if it has not reported in this term."""
 
     def may_send(self, inflight_max: int) -> bool:
-        """Return whether the leader may send this follower another append request now. During
-        normal replication, up to `inflight_max` requests may be unanswered.
-        """
         match self.state:
             case ProgressState.PROBE:
                 return not self.probing

@@ -156,8 +156,8 @@ class Node:
             resources.callback(self._stop_ticking)
             self._reclaims = ReclaimService(self.core)
             server = await self._serve(resources)
-            # A node that lost its log must only join. A later search could replace the addresses
-            # that it joins with the nodes of a new cluster, which it would then bootstrap.
+            # A node that lost its log must only join. If a later DNS search found no existing
+            # cluster, it could clear `member.joins`, and the node would bootstrap a new cluster.
             if self.config.discovery_srv and not is_lost:
                 resources.callback(self._start_search().cancel)
             try:

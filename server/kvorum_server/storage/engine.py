@@ -145,9 +145,7 @@ class Engine(Protocol):
         """
         ...
 
-    def data_size(self) -> DataSize:
-        """Return the size of the current files, and of the rows that await a flush."""
-        ...
+    def data_size(self) -> DataSize: ...
 
     def usable_bytes(self, free_bytes: int) -> int:
         """Return how many of the disk's `free_bytes` remain after reserving compaction space."""

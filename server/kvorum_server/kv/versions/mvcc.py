@@ -61,7 +61,7 @@ from kvorum_server.storage.rows import (
 )
 
 NOT_CACHED: Final = b""
-"""The sentinel for a cache miss. It is the empty byte string, which is never a valid row."""
+"""The sentinel for a cache miss. A valid row is never empty."""
 
 FIRST_REVISION: Final = 1
 """The revision of an empty group."""

@@ -102,7 +102,6 @@ class ReplyBudget:
         self._connection_bytes_max = connection_bytes_max
         self.limit = bytes_max // 2
         self.unsent_bytes = 0
-        """The unsent bytes of all HTTP/2 connections."""
         self.backlogged_connections = 0
         """The number of connections that had unsent bytes after their last write."""
 
@@ -116,7 +115,6 @@ class ReplyBudget:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the server must close the connection that has the most unsent bytes."""
         return self.unsent_bytes > 2 * self.limit
 
     def admits_large_reply(self, connection_bytes: int, is_penalized: bool) -> bool:
