@@ -116,9 +116,12 @@ class Caller:
         table = self.dispatcher.table
         if table is not None:
             return table, timeout
-        with Countdown(self.seconds(timeout)) as countdown:
+        with self.countdown(timeout) as countdown:
             table = await self.table(purpose, timeout)
-        return table, countdown.remaining
+            return table, countdown.remaining
+
+    def countdown(self, timeout: Duration | None) -> Countdown:
+        return Countdown(self.connections.pump().step_counter, self.seconds(timeout))
 
     async def revisions(
         self,

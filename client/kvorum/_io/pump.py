@@ -28,6 +28,7 @@ from kvorum._core.dispatch import ProtocolViolation
 from kvorum._core.link import Link, LinkState
 from kvorum._errors import InvalidRequest, WrongLoop
 from kvorum._io.channel import UNAUTHENTICATED, Connect, DirectStream, FrameStream, Stream, explain
+from kvorum._io.countdown import StepCounter
 from kvorum._io.lookups import Lookups
 from kvorum_proto.kv_pb2 import (
     ClientFrame,
@@ -166,6 +167,7 @@ class Pump(Generic[Frame]):
         background_calls: Collection[asyncio.Future[Any]] = (),
     ) -> None:
         self.loop = asyncio.get_running_loop()
+        self.step_counter = StepCounter()
         self._thread = get_ident()
         self._context = Context()
         """An empty context, so that connections do not retain a caller's context variables, which

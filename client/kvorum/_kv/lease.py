@@ -9,6 +9,7 @@ others and reports the whole lease as lost.
 """
 
 import asyncio
+from collections import deque
 from types import TracebackType
 from typing import Self, SupportsIndex
 
@@ -16,7 +17,6 @@ from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attri
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
 from kvorum._errors import DeadlineExceeded, InvalidRequest, LeaseExists, LeaseLost
 from kvorum._io.countdown import Countdown
-from kvorum._io.loop_lock import LoopLock
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.lease_keeper import INHERITED, LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.reentry_check import ReentryCheck
@@ -24,7 +24,6 @@ from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import Put, Txn, as_ttl_ms
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch
-from kvorum_proto.net.timeouts import stepped_timeout
 
 
 class Lease:
@@ -48,7 +47,8 @@ class Lease:
         self._reentry = ReentryCheck(
             "the lease is already in use; create one for each 'async with'"
         )
-        self._granting = LoopLock()
+        self._granting: dict[tuple[asyncio.AbstractEventLoop, int], deque[asyncio.Event]] = {}
+        """The calls that need a part, by event loop and group. The first one sends the grant."""
         self._parts: dict[int, KeptAliveLease] = {}
         self._unconfirmed: set[int] = set()
         """Groups that may have granted the lease, but whose response is pending or was lost."""
@@ -140,15 +140,10 @@ class Lease:
 
         Raise `LeaseLost` if the lease is lost, or `InvalidRequest` outside its `async with` block.
         """
-        if group not in self._parts:
-            with Countdown(seconds) as countdown:
-                granting = await self._acquire_granting(seconds)
-                try:
-                    if group not in self._parts and self._is_open:
-                        await self._grant_part(group, countdown)
-                finally:
-                    granting.release()
-            seconds = countdown.remaining
+        if group not in self._parts and self._is_open:
+            with self._leases.caller.countdown(seconds) as countdown:
+                await self._grant_or_wait(group, countdown)
+                seconds = countdown.remaining
         if self.lost.is_set():
             raise self._guard.failure()
         if not self._is_open:
@@ -158,17 +153,29 @@ class Lease:
             )
         return seconds
 
-    async def _acquire_granting(self, seconds: float) -> asyncio.Lock:
-        """Acquire and return the lock for grants, whose holder may have a longer timeout."""
-        granting = self._granting.current()
+    async def _grant_or_wait(self, group: int, countdown: Countdown) -> None:
+        """Create the part in `group`, unless one of the earlier calls succeeds in doing so."""
+        key = asyncio.get_running_loop(), group
+        turns = self._granting.setdefault(key, deque())
+        turn = asyncio.Event()
+        turns.append(turn)
         try:
-            async with stepped_timeout(seconds):
-                await granting.acquire()
-        except TimeoutError:
-            raise DeadlineExceeded(
-                f"the lease was not granted within {seconds:g} s; nothing was written"
-            ) from None
-        return granting
+            if len(turns) > 1 and not await countdown.wait(turn):
+                raise DeadlineExceeded(
+                    f"the lease was not granted within {countdown.seconds:g} s; nothing was written"
+                )
+            if group not in self._parts and self._is_open:
+                await self._grant_part(group, countdown)
+                # An `asyncio.Lock` would resume only one call per event loop iteration, which
+                # would use up the timeouts of a large burst.
+                for waiting in turns:
+                    waiting.set()
+        finally:
+            turns.remove(turn)
+            if turns:
+                turns[0].set()
+            else:
+                del self._granting[key]
 
     async def _grant_part(self, group: int, countdown: Countdown) -> None:
         """Create the part in `group`, and start renewing it."""

@@ -47,7 +47,8 @@ async def _read(
     ignores_locks: bool,
 ) -> Mirror:
     caller = client.caller
-    route = caller.route(await caller.table("scan", timeout), prefix)
+    table, timeout = await caller.connect("scan", timeout)
+    route = caller.route(table, prefix)
     mirror = Mirror()
     start: bytes = prefix
     while True:

@@ -141,7 +141,8 @@ class WaitQueue:
 
     async def _read(self, queries: list[Query], timeout: Duration | None) -> list[ScanResult]:
         caller = self._client.caller
-        route = caller.route(await caller.table("scan", timeout), self.prefix)
+        table, timeout = await caller.connect("scan", timeout)
+        route = caller.route(table, self.prefix)
         return await caller.finish_all(
             [caller.start_query(route, query, RANGE, timeout) for query in queries]
         )

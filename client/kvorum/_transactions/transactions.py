@@ -216,15 +216,16 @@ class Transaction:
         write = self._parts.writes.get(name)
         if isinstance(write, (Put, Delete)):
             return written_item(name, write, None)
-        table = await self._caller.table("get", self._timeout)
+        table, timeout = await self._caller.connect("get", self._timeout)
         group = table.group_of(name)
         while True:
             query = Query()
             query.get.key = name
             query.get.revision = self._parts.revision_of(group)
-            revision, item = await self._read(group, query, GET_AT)
+            revision, item = await self._read(group, query, GET_AT, timeout)
             if query.get.revision or self._parts.agree(group, revision):
                 return self._parts.remember(name, item)
+            timeout = self._timeout
 
     async def get_many(self, keys: Iterable[Bytes]) -> KeyDict[Item | None]:
         """Read many keys concurrently, each as in `get`.
@@ -254,12 +255,13 @@ class Transaction:
                 items[name] = written_item(name, write, None)
             else:
                 unread.append(name)
-        table = await caller.table("get", self._timeout)
+        table, timeout = await caller.connect("get", self._timeout)
 
         def start(read: tuple[bytes, int]) -> Pending[tuple[int, Item | None]]:
             query = Query(consistency=Query.OPTIMISTIC)
             query.get.key, query.get.revision = read
-            return caller.start_query(caller.route(table, read[0]), query, GET_AT, self._timeout)
+            seconds = min(caller.seconds(timeout), self._timeout)
+            return caller.start_query(caller.route(table, read[0]), query, GET_AT, seconds)
 
         # The first reads of a group can return different revisions. Those that differ from the
         # snapshot are repeated at its revision.
@@ -335,16 +337,18 @@ class Transaction:
         """Read one page of a scan, at the revision at which this transaction reads from `group`."""
         while True:
             query.range.revision = self._parts.revision_of(group)
-            page = await self._read(group, query, RANGE)
+            page = await self._read(group, query, RANGE, self._timeout)
             if query.range.revision or self._parts.agree(group, page.revision):
                 return page
 
-    async def _read(self, group: int, query: Query, decoder: Decoder[T]) -> T:
+    async def _read(
+        self, group: int, query: Query, decoder: Decoder[T], timeout: Duration | None
+    ) -> T:
         """Send an optimistic read. Raise `Conflict` if the snapshot has been compacted."""
         query.consistency = Query.OPTIMISTIC
         route = self._caller.dispatcher.route(group)
         try:
-            return await self._caller.query(route, query, decoder, self._timeout)
+            return await self._caller.query(route, query, decoder, timeout)
         except Compacted as error:
             raise _too_old(error) from error
 
@@ -650,7 +654,7 @@ class Transaction:
         budget = retries.budget
         table = await self._caller.table("transaction", self._timeout)
         check_cluster(self._caller, self._fences)
-        appends = await appends_of(self._caller, self._parts.jobs, self._timeout)
+        appends = await appends_of(self._caller, self._parts.jobs, budget.deadline - loop.time())
         parts = self._parts.by_group(table, appends)
         for fence in self._fences:
             part = parts.setdefault(table.group_of(fence._key), TransactionPart())

@@ -4,6 +4,7 @@ The integration tests cover the same behaviour with real processes, but assert n
 """
 
 import asyncio
+import cProfile
 
 import pytest
 
@@ -191,6 +192,8 @@ CALLS = {
     "txn": lambda kv: kv.txn(then=[Put("k", "v")], timeout=TIMEOUT),
     "grant_lease": lambda kv: kv.grant_lease(9, timeout=TIMEOUT),
     "members": lambda kv: kv.members(timeout=TIMEOUT),
+    "holder": lambda kv: kv.lock("k").holder(timeout=TIMEOUT),
+    "transaction get": lambda kv: kv.transaction(timeout=TIMEOUT).get("k"),
 }
 
 
@@ -241,4 +244,37 @@ def test_pause_during_the_first_connection_does_not_use_up_the_timeout():
             assert remaining == pytest.approx(TIMEOUT, abs=0.4)
 
     with quiet_cluster() as setup:
+        setup.enter(program).start()
+
+
+def test_calls_that_wait_for_a_connection_or_a_grant_do_not_poll():
+    async def count_timers(start_call):
+        with cProfile.Profile() as profile:
+            await asyncio.gather(*(start_call() for _ in range(200)), return_exceptions=True)
+        code = asyncio.TimerHandle.__init__.__code__
+        return sum(entry.callcount for entry in profile.getstats() if entry.code is code)
+
+    async def program(process):
+        async with process.client() as kv, kv.lease(ttl=60) as lease:
+            crash(setup, *setup.cluster.nodes)
+            assert 0 < await count_timers(lambda: kv.put("k", "v", lease=lease)) < 1000
+            async with ProcessClient(process, list(process.nodes)) as unconnected:
+                assert 0 < await count_timers(lambda: unconnected.get("k")) < 1000
+            restart(setup, *setup.cluster.nodes)
+
+    with quiet_cluster(partitions=2) as setup:
+        setup.enter(program).start()
+
+
+def test_waiting_writes_take_over_the_grant_of_a_cancelled_write():
+    async def program(process):
+        async with process.client() as kv, kv.lease() as lease:
+            puts = [asyncio.create_task(kv.put("k", "v", lease=lease)) for _ in range(5)]
+            await asyncio.sleep(0)
+            for put in puts[:2]:
+                put.cancel()
+            await asyncio.gather(*puts[2:])
+            assert (await kv.get("k")).version == 3
+
+    with quiet_cluster(partitions=2) as setup:
         setup.enter(program).start()
