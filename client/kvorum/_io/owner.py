@@ -90,6 +90,11 @@ class Owner:
         except RuntimeError:  # no event loop is running
             return Owner()
 
+    def running_task(self) -> asyncio.Task[object] | None:
+        """Return this owner's task, or None if it has ended or the owner is a thread."""
+        task = None if self._task is None else self._task()
+        return None if task is None or task.done() else task
+
     def run(self, work: Callable[[], T]) -> T:
         """Call `work` on behalf of this owner, in the event loop of a blocking client."""
         _blocking_caller.set(self)
@@ -129,8 +134,7 @@ class Owner:
             return False
         if self._task is None:
             return self._thread() is None or self.has_left_pool()
-        task = self._task()
-        return task is None or task.done()
+        return self.running_task() is None
 
     def has_delegated_to(self, caller: "Owner") -> bool:
         """Return whether this owner awaits the task of `caller`, which runs only an SDK call.

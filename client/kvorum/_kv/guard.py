@@ -100,10 +100,11 @@ class LossGuard:
 
         return lose
 
-    def enter(self) -> None:
+    def enter(self, task: asyncio.Task[object] | None = None) -> None:
+        """Start to guard a block that runs in `task`, by default the current one."""
         self._depth += 1
         if self._cancel and self._depth == 1:
-            self._task = asyncio.current_task()
+            self._task = task or asyncio.current_task()
             assert self._task is not None, "a body runs in a task"
             self._cancelling = self._task.cancelling()
 

@@ -24,6 +24,8 @@ DISOWNED_MAX = 64
 
 _seen_losses: ContextVar[frozenset["ref[Hold]"]] = ContextVar("kvorum losses", default=frozenset())
 """The lost holds for which `Lock.held` has returned False in this context."""
+_seen_free: ContextVar[tuple[bytes, int] | None] = ContextVar("kvorum free lock", default=None)
+"""The `prefix` and `acquisitions` of the last lock in which `Lock.held` has found no hold."""
 
 
 @dataclass(slots=True, eq=False, weakref_slot=True)
@@ -106,6 +108,13 @@ class LockState:
 
     def is_holding(self) -> bool:
         return any(not hold.is_released and hold.contender.is_held for hold in list(self.holds))
+
+    def record_seen_free(self) -> None:
+        _seen_free.set((self.prefix, self.acquisitions))
+
+    def is_seen_free(self) -> bool:
+        """Return whether `Lock.held` found no hold in this context after the last acquisition."""
+        return _seen_free.get() == (self.prefix, self.acquisitions)
 
     def is_guard_in_use(self) -> bool:
         return any(hold.guard is self.guard and not hold.is_released for hold in self.holds)

@@ -141,11 +141,12 @@ class Lock:
         """
         hold = self._presumed()
         if hold is None:
+            self._state.record_seen_free()
             return False
         if hold.contender.is_held:
             return True
         hold.record_seen_loss()
-        # `_would_be_hidden` does not stop every successor, such as one that was already waiting.
+        # `_would_be_hidden` does not stop a waiter that has not checked `held`.
         may_be_forgotten = not hold.is_block and hold.owner.has_ended()
         if may_be_forgotten and self._state.is_holding() and not self._related(Owner.of_caller()):
             warn_application(
@@ -436,13 +437,24 @@ class Lock:
         if state.admission is None or state.admission.loop is not asyncio.get_running_loop():
             self._client.caller.connections.check_loop()
             state.admission = Admission()
+        relies_on_held = not is_block and state.is_seen_free()
         self._client.waiting.add(waiting)
         try:
             async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as begin:
-                if not is_block and self._would_be_hidden(blocking=True):
-                    begin()
-                    await self._wait_for_release()
-                return await state.admission.run(self._join, begin, state.is_holding)
+                while True:
+                    if not is_block and self._would_be_hidden(blocking=True):
+                        begin()
+                        await self._wait_for_release()
+                        relies_on_held = True
+                    contender = await state.admission.run(self._join, begin, state.is_holding)
+                    if not (contender and relies_on_held and self._would_be_hidden(blocking=False)):
+                        return contender
+                    # Another run of the same job has acquired and lost the lock during the wait.
+                    contender.abandon()
+                    self._lose_earlier_holds(contender)
+                    for hold in state.releasable():
+                        if not hold.contender.is_held:
+                            hold.record_seen_loss()
         finally:
             self._client.waiting.discard(waiting)
 
@@ -485,14 +497,17 @@ class Lock:
                 return outer.guard
         state = self._state
         state.acquisitions += 1
-        if self._queue.prefix in self._queue.excluded_by:
-            # The lock is exclusive, so earlier holds are lost, even if no renewal has shown that.
-            for earlier in state.claimed():
-                if earlier.contender.token < contender.token:
-                    earlier.contender.lose()
+        self._lose_earlier_holds(contender)
         guard = self._new_guard() if state.is_guard_in_use() else state.guard
         contender.on_loss(guard.reset(contender.loss))
         return guard
+
+    def _lose_earlier_holds(self, holder: Contender) -> None:
+        if self._queue.prefix in self._queue.excluded_by:
+            # The lock is exclusive, so earlier holds are lost, even if no renewal has shown that.
+            for earlier in self._state.claimed():
+                if earlier.contender.token < holder.token:
+                    earlier.contender.lose()
 
     def _new_guard(self) -> LossGuard:
         resume = self._client.leases.resume
@@ -594,14 +609,15 @@ class Lock:
     def _resume_block(self, hold: Hold) -> None:
         """Give `hold` to the enclosing block, if the lock was released inside that block."""
         released = [block for block in self._related_blocks(hold.owner) if block.is_released]
-        if block := own_hold(released, hold.owner):
+        delegated = [block for block in released if block.owner.has_delegated_to(hold.owner)]
+        if block := own_hold(released, hold.owner) or inherited_hold(delegated, hold.owner):
             self._client.holds.remove(hold)
             block.contender = hold.contender
             block.guard = hold.guard
             block.is_released = False
             block.is_resumed = True
-            block.guard.enter()
-        elif released:  # before Python 3.12, `asyncio.wait_for` runs `acquire` in a child task
+            block.guard.enter(block.owner.running_task() if block in delegated else None)
+        elif released:  # a child task may acquire the lock for the block, or for itself
             released[-1].successor = hold
 
     async def __aexit__(
@@ -627,6 +643,8 @@ class Lock:
         if hold is not None and hold.is_released:  # `release` was called inside the block
             self._client.holds.remove(hold)
             hold = hold.successor
+            if hold is not None and hold.owner.running_task():  # the child still uses its hold
+                hold = None
         if hold is None or hold.is_released:
             return None if error else self._not_held()
         failure = hold.guard.exit(error) if hold.is_block else None

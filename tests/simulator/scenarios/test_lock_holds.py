@@ -3,11 +3,12 @@
 import asyncio
 import contextvars
 import cProfile
-from contextlib import AsyncExitStack, asynccontextmanager
+import warnings
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 
-from kvorum import InvalidRequest, LockLost
+from kvorum import InvalidRequest, Locked, LockLost
 from tests.simulator.scenarios.process_cluster import run_client
 
 
@@ -164,5 +165,62 @@ def test_other_task_releases_an_acquisition_after_a_block_that_never_exits(start
             await lock.acquire()
             await start(release())
             assert not await lock.locked()
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("checks_held", [False, True])
+def test_waiter_passes_an_unreleased_loss_only_if_it_does_not_rely_on_held(checks_held):
+    async def program(kv):
+        lock = kv.lock("job")
+
+        async def tick():
+            return (checks_held and lock.held) or await lock.acquire()
+
+        ticks = [unrelated(tick()), unrelated(tick())]
+        _, (waiter,) = await asyncio.wait(ticks, timeout=1)
+        with warnings.catch_warnings(action="ignore"):
+            await kv.break_lock("job", token=lock.token)
+            await asyncio.sleep(1)
+            assert await lock.locked() == waiter.done() == (not checks_held)
+            await lock.release()
+        assert await waiter
+        await lock.release()
+        assert not await lock.locked()
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("wrap", [wait_for, asyncio.shield])
+def test_block_that_acquires_again_through_a_wrapper_is_cancelled_on_loss(wrap):
+    async def block(kv):
+        async with kv.lock("job", cancel_on_loss=True) as lock:
+            await lock.release()
+            await kv.break_lock("job", token=await wrap(lock.acquire()))
+            await asyncio.sleep(20)
+            raise AssertionError("the block was not cancelled")
+
+    async def program(kv):
+        with pytest.raises(LockLost):
+            await block(kv)
+
+    run_client(program, partitions=1)
+
+
+def test_exit_of_a_released_block_keeps_the_lock_of_a_running_child():
+    async def program(kv):
+        async def work():
+            await lock.acquire()
+            await asyncio.sleep(5)
+            assert lock.owned
+            await lock.release()
+
+        with suppress(Locked):
+            async with kv.lock("job", timeout=1) as lock:
+                child = asyncio.create_task(work())
+                await lock.release()
+                await asyncio.sleep(1)
+                await lock.acquire()
+        await child
 
     run_client(program, partitions=1)
