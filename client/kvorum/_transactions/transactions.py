@@ -748,7 +748,8 @@ def _needs_redelivery(error: BaseException) -> bool:
 
     An application that catches its own error or one in `_ABOUT_THE_DATA` has handled the job.
     """
-    if is_interrupt(error):
+    # An `asyncio.timeout` inside the transaction has already replaced its `CancelledError`.
+    if is_interrupt(error) or isinstance(error, TimeoutError):
         return True
     if isinstance(error, ExceptionGroup):
         return any(map(_needs_redelivery, error.exceptions))

@@ -395,6 +395,20 @@ def test_caught_time_limit_of_the_finishing_transaction_never_loses_the_job():
     run_client(program)
 
 
+def test_caught_time_limit_inside_the_finishing_transaction_returns_the_job():
+    async def program(kv):
+        queue = kv.queue("q")
+        await queue.put("job")
+        async with queue.take() as job:
+            with suppress(TimeoutError):
+                async with kv.transaction() as t, asyncio.timeout(0):
+                    t.finish(job)
+                    await t.get("balance")
+        assert await states(queue) == [(b"job", "waiting", 1)]
+
+    run_client(program, partitions=1)
+
+
 def test_caught_conflict_of_a_read_in_a_task_group_returns_the_job():
     async def program(kv):
         queue = kv.queue("q")
