@@ -372,10 +372,11 @@ class LiveEntries:
     ({5: (1, 3)}, {5: (4, 6)})
     """
 
-    __slots__ = ("_segments", "ends")
+    __slots__ = ("_appends", "_segments", "ends")
 
     def __init__(self) -> None:
         self._segments: dict[int, dict[GroupId, tuple[int, int]]] = {}
+        self._appends: dict[int, dict[tuple[GroupId, ReplicaId], int]] = {}
         self.ends: dict[int, int] = {}
         """The offset at which each segment's writes end. Outdated for the newest segment."""
 
@@ -383,15 +384,19 @@ class LiveEntries:
         """Record later entries as stored in `segment`."""
         assert segment not in self._segments, f"segment {segment} has begun before"
         self._segments[segment] = {}
+        self._appends[segment] = {}
 
     def forget(self, segment: int) -> None:
         del self._segments[segment]
+        del self._appends[segment]
         self.ends.pop(segment, None)
 
     def track(self, record: Record, state: LogState) -> None:
         """Account for an appended or replayed `record`, before it is applied to `state`."""
         match record:
-            case EntriesAppended(group, _, entries):
+            case EntriesAppended(group, replica, entries):
+                appends = self._appends[next(reversed(self._appends))]
+                appends[group, replica] = appends.get((group, replica), 0) + 1
                 first = entries[0].index
                 if first <= state.replicas[group].last_index:
                     self.supersede(group, first)
@@ -432,6 +437,10 @@ class LiveEntries:
     def range_of(self, segment: int, group: GroupId) -> tuple[int, int]:
         """Return the first and last index of `group` in `segment`, or (0, 0)."""
         return self._segments[segment].get(group, (0, 0))
+
+    def append_count(self, segment: int, group: GroupId, replica: ReplicaId) -> int:
+        """Return the number of the replica's ``EntriesAppended`` records in `segment`."""
+        return self._appends[segment].get((group, replica), 0)
 
     def segment_of(self, group: GroupId, index: int) -> int:
         """Return the number of the segment that holds the entry `index` of `group`, or 0."""

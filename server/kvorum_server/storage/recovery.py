@@ -328,16 +328,16 @@ def read_back(
         for group, log in found.items():
             replica = state.replicas[group]
             lowest, highest = live.range_of(segment.number, group)
-            newest: dict[int, Entry] = {}
-            for body in bodies_of(
-                data, segment.number, RecordKind.ENTRIES_APPENDED, group, replica.replica
-            ):
-                newest.update((entry.index, entry) for entry in decode_entries(body))
-            for index in range(max(lowest, replica.start_index + 1), highest + 1):
-                if index not in newest:
-                    reason = f"entry {index} of group {group} cannot be read"
-                    raise WalDamage(segment.name, PREFIX_BYTES, reason)
-                log.append(newest[index])
+            indexes = range(max(lowest, replica.start_index + 1), highest + 1)
+            place = group, replica.replica
+            bodies = list(bodies_of(data, segment.number, RecordKind.ENTRIES_APPENDED, *place))
+            # Finding every index is not enough, because a corrupt record may have overwritten the
+            # entries of an intact one.
+            if len(bodies) < live.append_count(segment.number, *place):
+                reason = f"entries of group {group} cannot be read"
+                raise WalDamage(segment.name, PREFIX_BYTES, reason)
+            newest = {entry.index: entry for body in bodies for entry in decode_entries(body)}
+            log.extend(newest[index] for index in indexes)
     return {group: tuple(log) for group, log in found.items()}
 
 

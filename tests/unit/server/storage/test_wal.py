@@ -182,6 +182,21 @@ def test_unreadable_old_entry_can_be_superseded_after_a_sync(is_deleted: bool) -
     assert tuple(recovered.replicas[2].entries) == IDLE
 
 
+def test_overwritten_entry_is_not_copied_in_place_of_its_corrupt_replacement() -> None:
+    disk = simulated()
+    log = log_of_one_group(disk)
+    persisted(log, ReplicaCreated(2, 1, 6, MEMBERS), EntriesAppended(2, 1, IDLE))
+    for index, payload in ((4, b"replacement"), (5, b"next")):
+        entry = Entry(index, 2, EntryKind.NO_OP, index, 1, payload)
+        persisted(log, HardStateChanged(2, 1, HardState(2)), EntriesAppended(2, 1, (entry,)))
+    (name,) = log.segment_names
+    disk.flip(name, disk.open(name).read(0, SEGMENT_BYTES).index(b"replacement"), 3)
+    persisted(log, entries(1, 1, size=REWRITE_DIVISOR * SEGMENT_BYTES))
+    with pytest.raises(WalDamage):
+        opened(copy.deepcopy(disk))
+    assert log.needs_check
+
+
 def test_superseded_entries_keep_no_segment() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
