@@ -408,6 +408,10 @@ class Attempt:
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
         if not identity:
             while self.model.next_lease in self.leases:
+                step = 1
+                while self.model.level >= 8 and self.model.next_lease + step in self.leases:
+                    self.model.next_lease += step
+                    step *= 2
                 self.model.next_lease += 1
             identity = self.model.next_lease
             self.model.next_lease += 1

@@ -18,6 +18,7 @@ from kvorum_proto.command_pb2 import (
     ErrorCode,
     Get,
     Increment,
+    LeaseGrant,
     LeaseKeepAlive,
     LeaseQuery,
     LeasesQuery,
@@ -100,6 +101,9 @@ TOO_MANY_GETS = [
     [Submission(put=Put(key=b"a", value=b"x"))],
     [Submission(txn=Txn(success=[Operation(range=Range(key=b"a"))] * 4))],
 ]
+TAKEN_IDS = [
+    [Submission(lease_grant=LeaseGrant(lease=lease, ttl_ms=50)) for lease in (1024, 1025, 1027, 0)]
+]
 OVERDUE_KEYS = [
     [Submission(put=Put(key=key, value=b"7", ttl_ms=5)) for key in (b"a", b"b", b"n1")],
     "wait",
@@ -114,6 +118,8 @@ OVERDUE_KEYS = [
 @given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5, 6, 7, 8]))
 @example(scenario=TOO_MANY_GETS, level=4)
 @example(scenario=TOO_MANY_GETS, level=5)
+@example(scenario=TAKEN_IDS, level=7)
+@example(scenario=TAKEN_IDS, level=8)
 @example(scenario=OVERDUE_KEYS, level=7)
 @example(scenario=OVERDUE_KEYS, level=8)
 def test_every_scenario_matches_model(scenario: list[list[Submission] | str], level: int) -> None:
