@@ -12,7 +12,14 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from kvorum._core.results import HISTORY, TIME
-from kvorum._errors import Compacted, FutureRevision, InvalidRequest, SeveralPartitions
+from kvorum._errors import (
+    Compacted,
+    DeadlineExceeded,
+    FutureRevision,
+    InvalidRequest,
+    SeveralPartitions,
+    Unavailable,
+)
 from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX, as_key, as_whole, range_of
 from kvorum._types import Bytes, Duration, Item, Time
@@ -140,8 +147,18 @@ class Timeline:
         is_compacted = not all(result.undated_revision for result in results.values())
         if is_compacted or len(groups) == len(results):
             return False
-        everywhere = await replace(self, groups=groups).query_time(time_us)
+        try:
+            everywhere = await replace(self, groups=groups).query_time(time_us)
+        except (DeadlineExceeded, Unavailable):
+            return False  # the history of a key must stay readable while other groups are down
         return any(result.revision for result in everywhere.values())
+
+    async def may_precede_undated(self, time_us: int) -> bool:
+        """Return whether undated changes, such as those before a restore, may follow `time_us`."""
+        results = await self.query_time(time_us)
+        # Revision 1 is the empty state.
+        has_undated = any(result.undated_revision > 1 for result in results.values())
+        return has_undated and not await self._follows_undated(time_us, results)
 
     async def has_dated_revision(self) -> bool:
         # The time 0 precedes the history, so each result has the oldest available time.

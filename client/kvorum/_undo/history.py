@@ -147,10 +147,15 @@ class Selection:
                 del heads[group]
 
     async def _lacks_start(self, group: int) -> bool:
-        """Return whether compaction may have discarded changes from `since` on."""
+        """Return whether the history may lack changes from `since` on."""
         if isinstance(self.since, datetime):
             # `since` is inclusive, so the history must reach the microsecond before it.
-            return await self._starts_after(group, max(1, to_microseconds(self.since) - 1))
+            time_us = max(1, to_microseconds(self.since) - 1)
+            if group == self.timeline.groups[0]:  # one check covers all groups
+                with suppress(InvalidRequest):  # the history must stay readable with a wrong clock
+                    if await self.timeline.may_precede_undated(time_us):
+                        return True
+            return await self._starts_after(group, time_us)
         if not self.since:
             return False
         return self.since <= await self.timeline.compacted_revision(group)

@@ -1,6 +1,7 @@
 """The filters of `history`, and the folding and undoing of bulk changes, on a simulated node."""
 
 import asyncio
+import warnings
 from base64 import b64decode
 from datetime import timedelta
 
@@ -11,6 +12,7 @@ from kvorum._kv.timeline import Timeline
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods
+from kvorum_proto.levels import TIMELINE_LEVEL
 from kvorum_server.gateway.history_browser import (
     describe_change,
     read_change,
@@ -77,6 +79,23 @@ def test_history_since_compacted_time_warns_once_and_names_the_archive():
         assert len(await kv.history(prefix="app/", since=times[0] + timedelta(seconds=0.5))) == 1
 
     run_client(program)
+
+
+def test_history_since_time_warns_only_if_undated_changes_may_follow_it():
+    async def program(kv):
+        keys = [f"app/{number}" for number in range(12)]
+        await kv.put_many(dict.fromkeys(keys, "undated, as after a restore"))
+        await kv.raise_level(TIMELINE_LEVEL)
+        await asyncio.sleep(5)
+        await kv.get("any")  # the client learns the level
+        point = await kv.restore_point()
+        for selection in ({"prefix": "app/"}, *({"key": key} for key in keys)):
+            with pytest.warns(UserWarning, match="before the retained history"):
+                await kv.history(**selection, since=point - timedelta(hours=1))
+            with warnings.catch_warnings(action="error"):
+                assert not await kv.history(**selection, since=point)
+
+    run_client(program, level=TIMELINE_LEVEL - 1)
 
 
 def test_bulk_changes_amid_other_writes_are_folded_and_undone_alone():
