@@ -67,7 +67,7 @@ from kvorum_server.types import CATALOG_GROUP, EntryKind, GroupId, HardState, Sn
 
 REMEDY = (
     "nothing was changed; name other nodes' directories with --also, choose another surviving "
-    "node, or restore a backup"
+    "node, or restore a backup; run `kvorum-server verify` for details"
 )
 
 KEYS_SHOWN_MAX = 20
@@ -108,7 +108,8 @@ def salvaged(
     unusable, or if no valid state results for one of the node's own replicas.
     """
     with ExitStack() as stack:
-        copies = _copies_in(data, check, stack)
+        unopened: list[str] = []
+        copies = _copies_in(data, check, stack, unopened)
         logs = list(check.replicas.values())
         for donor in dict.fromkeys(path.resolve() for path in donors):
             if donor == data.resolve():
@@ -120,18 +121,25 @@ def salvaged(
             donor_bootstrap = Bootstrap.FromString(log.reading.state.bootstrap or b"")
             if donor_bootstrap.cluster_id != bootstrap.cluster_id:
                 raise ToolError(f"{donor} belongs to another cluster than {data}; check --also")
-            copies += _copies_in(donor, log, stack)
+            copies += _copies_in(donor, log, stack, unopened)
             logs += log.replicas.values()
         staging = stack.enter_context(tempfile.TemporaryDirectory(prefix="salvage-", dir=data))
         engine = stack.enter_context(closing(RocksEngine(Path(staging), Config())))
-        salvage = Salvage(data, check, bootstrap, engine)
+        salvage = Salvage(data, check, bootstrap, engine, unopened)
         for group in sorted({log.group for log in logs}):
-            newest = max((log for log in logs if log.group == group), key=_recency)
-            group_copies = [copy for copy in copies if copy.replica.group == group]
+            group_logs = [log for log in logs if log.group == group]
+            newest = _with_earlier_entries(max(group_logs, key=_recency), group_logs)
+            group_copies = [
+                replace(copy, replica=_with_earlier_entries(copy.replica, group_logs))
+                for copy in copies
+                if copy.replica.group == group
+            ]
             if group in check.replicas:
                 salvage.add(check.replicas[group], newest, group_copies)
             else:
                 salvage.add_from_donors(newest, group_copies)
+        if salvage.losses:
+            salvage.losses += unopened
         yield salvage
 
 
@@ -141,6 +149,25 @@ def _recency(log: RecoveredReplica) -> tuple[int, int]:
     """
     last = last_entry(log)
     return last.term, last.index
+
+
+def _with_earlier_entries(log: RecoveredReplica, logs: list[RecoveredReplica]) -> RecoveredReplica:
+    """Return `log` with the compacted entries that the other `logs` of its group still have."""
+    for other in sorted(logs, key=lambda other: other.log_start, reverse=True):
+        count = log.log_start[0] - other.log_start[0]
+        if not 0 < count <= len(other.entries):
+            continue
+        last = other.entries[count - 1]
+        if (last.term, last.stamp) == (log.log_start[1], log.log_start_stamp):
+            log = replace(
+                log,
+                log_start=other.log_start,
+                log_start_stamp=other.log_start_stamp,
+                configuration=other.configuration,
+                entries=other.entries[:count] + log.entries,
+                skipped={**other.skipped, **log.skipped},
+            )
+    return log
 
 
 def _keys_in(message: Message) -> Iterator[bytes]:
@@ -153,15 +180,20 @@ def _keys_in(message: Message) -> Iterator[bytes]:
                 yield from _keys_in(part)
 
 
-def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
-    """Open the current and the quarantined databases of a node, and return their states."""
+def _copies_in(data: Path, check: LogCheck, stack: ExitStack, unopened: list[str]) -> list[_Copy]:
+    """Open the current and the quarantined databases of a node, and return their states.
+
+    Append a message to `unopened` for each database that does not open.
+    """
     copies = []
     for directory in (data / STATE_DIRECTORY, *state_quarantines(data)):
         if not directory.is_dir():
             continue
         try:
             engine = stack.enter_context(mirrored_with_repairs(directory, is_salvage=True))
-        except EngineDamage:
+        except EngineDamage as damage:
+            reason = damage.reason.replace(damage.directory, str(directory))  # hide the mirror
+            unopened.append(f"{directory} does not open: {reason}")
             continue
         # Skip the states that were recorded as lost. Their rows may still exist, but be wrong.
         is_current = directory.name == STATE_DIRECTORY
@@ -178,10 +210,15 @@ def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
 class Salvage:
     """The salvaged states of one node, in the temporary database ``engine``."""
 
-    def __init__(self, data: Path, check: LogCheck, bootstrap: Bootstrap, engine: Engine) -> None:
+    def __init__(
+        self, data: Path, check: LogCheck, bootstrap: Bootstrap, engine: Engine, unopened: list[str]
+    ) -> None:
         self.engine = engine
         self.losses: list[str] = []
-        """One line for each part of the data that no copy could supply."""
+        """One line for each part of the data that no copy could supply, followed by one for each
+        database that does not open. Empty if nothing is lost.
+        """
+        self._unopened = unopened
         self._data = data
         self._check = check
         self._bootstrap = bootstrap
@@ -239,7 +276,6 @@ class Salvage:
         first_record = len(self._records)
         self._records.append(ReplicaCreated(*place, empty.space, empty.configuration))
         self._records.append(StateLost(*place))  # StateRebuilt must follow this record
-        self._records += [EntrySkipped(*place, *mark) for mark in newest.skipped.items()]
         try:
             self.add(empty, newest, copies)
         except ToolError:
@@ -285,8 +321,15 @@ class Salvage:
             hard_state = HardState(entries[-1].term, commit=hard_state.commit)
         self._records.append(HardStateChanged(*place, hard_state))
         self._records.append(EntriesAppended(*place, tuple(entries)))
+        skipped = {at: checksum for at, checksum in newest.skipped.items() if at > index}
+        self._records += [EntrySkipped(*place, *mark) for mark in skipped.items()]
         applied = replica.entries[: index - replica.log_start[0]]
-        return replace(replica, hard_state=hard_state, entries=applied + entries)
+        return replace(
+            replica,
+            hard_state=hard_state,
+            entries=applied + entries,
+            skipped={**replica.skipped, **skipped},
+        )
 
     def _report_replayed_keys(self, replica: RecoveredReplica) -> None:
         """Add to ``losses`` the keys of the commands that will be applied to an incomplete state.
@@ -353,7 +396,7 @@ class Salvage:
             return latest.meta, True
         if touches(holes, space, Table.META):
             self._complete_meta(group, base, space)
-        self._complete_values([base, *peers], space, holes)
+        self._complete_values([base, *peers], copies, space, holes)
         if is_in_log(latest.meta, newest):
             self._replay_rest(space, newest, copies)
         self._make_consistent(group, space, holes)
@@ -369,7 +412,8 @@ class Salvage:
             if is_in_log(copy.meta, replica) or copy.meta.index > replica.checkpoint_index
         ]
         if not usable:
-            raise ToolError(f"the state of group {replica.group} is lost on this node; {REMEDY}")
+            problem = f"the state of group {replica.group} is lost on this node"
+            raise ToolError("; ".join([problem, *self._unopened, REMEDY]))
         latest = max(usable, key=lambda copy: (not copy.contradiction, copy.meta.index))
         if latest.contradiction:
             self.losses.append(
@@ -423,16 +467,22 @@ class Salvage:
                 raise ToolError(f"the settings of group {group} are unreadable; {REMEDY}") from None
             self.engine.write({MetaRow.key(space) + suffix: row})
 
-    def _complete_values(self, copies: list[_Rows], space: int, holes: list[Hole]) -> None:
+    def _complete_values(
+        self, advanced: list[_Rows], copies: list[_Copy], space: int, holes: list[Hole]
+    ) -> None:
         """Copy the missing large values with point reads, as in ``_complete_meta``."""
+        stored = [_Rows(copy.engine, copy.replica.space) for copy in copies]
         for key in PartialState(self.engine, space, holes).missing_values():
-            for copy in copies:
+            # A row of the value table never changes, so a copy at any index can supply it.
+            sources = advanced + stored if key[SPACE_BYTES] == Table.VALUE else advanced
+            for rows in sources:
                 try:
-                    row = copy.source.get(space_prefix(copy.space) + key[SPACE_BYTES:])
+                    row = rows.source.get(space_prefix(rows.space) + key[SPACE_BYTES:])
                 except EngineDamage:
                     continue
-                self.engine.write({key: row})
-                break
+                if row is not None:
+                    self.engine.write({key: row})
+                    break
 
     def _replay_rest(self, space: int, log: RecoveredReplica, copies: list[_Copy]) -> None:
         """Advance `space` to the end of `log`, if a copy can read every row that the entries need.

@@ -29,7 +29,14 @@ from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import verify
 from kvorum_server.storage.errors import StateBeyondRepair
 from kvorum_server.storage.overlay import Overlay
-from kvorum_server.storage.record import EntriesAppended, StateLost
+from kvorum_server.storage.record import (
+    CheckpointTaken,
+    EntriesAppended,
+    EntrySkipped,
+    LogCut,
+    StateLost,
+    entry_checksum,
+)
 from kvorum_server.storage.rocksdb import END, RocksEngine
 from kvorum_server.storage.rows import Table, escape, table_prefix
 from kvorum_server.storage.state_files import intact_bytes
@@ -441,6 +448,68 @@ def test_salvage_keeps_intact_values_within_the_range_of_a_corrupt_block(single)
     _, rows = salvaged_values(data, KEYS)
     assert corrupt not in rows
     assert len(rows) > len(KEYS) - 20
+
+
+def test_salvage_copies_large_values_from_a_donor_that_cannot_replay_the_log(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    shutil.copytree(data, donor)
+    for key in (KEYS[100], "last"):
+        log_entry(data, Submission(put=Put(key=key.encode())))
+    apply_log(data, "unapplied")
+    flip(donor, KEYS[100])
+    flip(data, KEYS[301])
+    losses, rows = salvaged_values(data, KEYS, [donor])
+    assert (losses, list(rows)) == ([], KEYS)
+
+
+def test_salvage_advances_a_donor_through_its_own_log_and_then_a_newer_one(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    log_entry(data, Submission(put=Put(key=b"first")))
+    shutil.copytree(data, donor)
+    for key in (b"second", b"third"):
+        log_entry(data, Submission(put=Put(key=key)))
+    apply_log(data, "unapplied")
+    with stopped_node(data) as (disk, check):
+        log = check.replicas[1]
+        first = log.entries[-3]
+        cut = LogCut(1, log.replica, first.index, first.term, first.stamp, log.configuration)
+        write_records(disk, [CheckpointTaken(((1, first.index),)), cut])
+    flip(data, KEYS[100])
+    keys = [*KEYS, "first", "second", "third"]
+    losses, rows = salvaged_values(data, keys, [donor])
+    assert (losses, list(rows)) == ([], keys)
+    # The newer log also continues the older state if its own state is lost.
+    shutil.rmtree(data / "state")
+    losses, rows = salvaged_values(donor, keys, [data])
+    assert (losses, list(rows)) == ([], keys)
+
+
+def test_salvage_skips_the_entries_that_the_donor_of_the_log_skips(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    shutil.copytree(data, donor)
+    for key in (b"kept", b"skipped"):
+        log_entry(donor, Submission(put=Put(key=key)))
+    with stopped_node(donor) as (disk, check):
+        log = check.replicas[1]
+        last = log.entries[-1]
+        write_records(disk, [EntrySkipped(1, log.replica, last.index, entry_checksum(last))])
+    assert list(salvaged_values(data, ["kept", "skipped"], [donor])[1]) == ["kept"]
+    recover(data, donors=[donor])
+    assert list(salvaged_values(data, ["kept", "skipped"])[1]) == ["kept"]
+
+
+def test_salvage_names_a_database_that_does_not_open(single, tmp_path):
+    data, broken = single.nodes[0].data, tmp_path / "broken"
+    shutil.copytree(data, broken)
+    (manifest,) = broken.glob("state/MANIFEST-*")
+    manifest.write_bytes(b"corrupt" + manifest.read_bytes()[7:])
+    cause = f"{re.escape(str(broken))}/state does not open: .*MANIFEST"
+    with pytest.raises(ToolError, match=f"{cause}.*nothing was changed"):
+        recover(broken, may_lose_rows=True)
+    assert salvaged_values(broken, [], [data])[0] == []
+    flip(data, KEYS[100])
+    with pytest.raises(ToolError, match=f"{cause}.*--accept-loss"):
+        recover(data, donors=[broken])
 
 
 def test_salvage_names_a_bounded_number_of_replayed_keys(single):
