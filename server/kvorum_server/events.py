@@ -3,8 +3,8 @@
 The code in ``node/``, or the simulator, creates the events and performs the effects. It also reads
 the manager's state directly, for example to report status.
 
-The classes that every request creates are not frozen, because that is slow. The most frequent ones
-also have a hand-written ``__init__`` (see ``types.py``).
+The classes that every request creates are not frozen, because frozen dataclasses are slow to
+create. The most frequent ones also have a hand-written ``__init__`` (see ``types.py``).
 """
 
 from dataclasses import dataclass

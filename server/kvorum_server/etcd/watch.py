@@ -51,7 +51,7 @@ class WatchService:
         self.methods = {"Watch": EtcdMethod(self._watch, is_endless=True)}
 
     def encoder(self, keyspace: Keyspace) -> EventEncoder:
-        """Return the encoder through which all watches share the encoding of their events."""
+        """Return the encoder that all watches share."""
         if self._encoder is None:
             self._encoder = EventEncoder(partial(encode_events, keyspace))
         return self._encoder

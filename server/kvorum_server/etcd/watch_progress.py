@@ -50,8 +50,8 @@ class ProgressRequests:
             self._poll()
 
     def reported(self, watcher: Watcher) -> None:
-        """Record that `watcher` has reported its progress or has ended. Try to respond if it was
-        the last.
+        """Record that `watcher` has reported its progress or has ended. Try to respond once no
+        other watch is awaited.
         """
         if watcher in self._awaited:
             self._awaited.remove(watcher)

@@ -35,7 +35,7 @@ TARGET_FIELDS: Final[dict[int, str]] = {
 
 
 def fill_put(put: wire.Put, request: etcd.PutRequest, keyspace: Keyspace) -> None:
-    """Copy `request` into the command `put`. Raise EtcdError if it is invalid."""
+    """Copy `request` into the command `put`. Raise EtcdError if `request` is invalid."""
     put.key, put.value = keyspace.stored_key(request.key), request.value
     # A plain put skips these fields, for speed.
     if request.lease or request.prev_kv or request.ignore_value or request.ignore_lease:
@@ -134,7 +134,7 @@ def _fill_range(query: wire.Range, request: etcd.RangeRequest, keyspace: Keyspac
     # truncated and completed later, whereas the read of a key would make the txn fail.
     query.key, query.range_end = key, end or key + b"\x00"
     selection.fill_query(query)
-    query.etcd_layout = False  # a txn ignores it, and older nodes do not know it
+    query.etcd_layout = False  # txns ignore this field, and older nodes do not know it
 
 
 def operations_of(request: etcd.TxnRequest) -> list[etcd.RequestOp]:

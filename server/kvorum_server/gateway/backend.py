@@ -269,7 +269,7 @@ class Backend:
         timeout_max: float = 0.0,
     ) -> wire.Result:
         """Apply the only command of `batch` in `group`, and return its result or raise a
-        KvorumError. Unless it `is_idempotent`, a session deduplicates its retries.
+        KvorumError. Unless `is_idempotent` is set, a session deduplicates retries.
         """
         client = self.client()
         now = self._shared.loop.time()
@@ -349,8 +349,8 @@ class Backend:
         subscriber: Subscriber,
         on_progress: Callable[[], None] | None = None,
     ) -> Subscription:
-        """Return a subscription to `wanted`, which its method ``attach`` starts. Use it only inside
-        :meth:`embedded`.
+        """Return a subscription to `wanted`, to be started with ``attach``. Use it only inside
+        :meth:`embedded`, which keeps the client for its relays open.
         """
         wanted.origin = self.origin
         return Subscription(

@@ -156,7 +156,7 @@ async def write_key(
 ) -> Json:
     """Set `key` to `value`, or delete the key if `value` is None.
 
-    Raise Conflict unless the key was last written at `revision`. 0 means that it must not exist.
+    Raise Conflict unless the key was last written at `revision`. 0 requires an absent key.
     """
     if value is None:
         unchanged = client.mod_revision(key) == revision

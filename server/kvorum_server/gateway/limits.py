@@ -126,8 +126,8 @@ class Limits:
         if self._calls.take(connection, 1, size_bytes, urgent=urgent):
             return
         # A call waits only if large calls have used up the capacity. If the calls also reach half
-        # of the limit on their number, it is rejected immediately. Waiting calls hold their
-        # requests in memory, so their total size is limited too.
+        # of the limit on their number, the new call is rejected immediately. Waiting calls hold
+        # their requests in memory, so their total size is limited too.
         has_few_calls = 2 * (self._calls.requests + self._waiting_calls) < self._calls_max
         fits = self._waiting_bytes + size_bytes <= REQUEST_BYTES_MAX
         if not (has_few_calls and fits and await self._wait(connection, size_bytes, timeout)):

@@ -41,7 +41,7 @@ be a leader that does not know yet that it was deposed.
 
 
 class LocalBatch:
-    """The requests that are passed to one replica together, with their ids."""
+    """The requests that are passed to one replica together."""
 
     def __init__(self) -> None:
         self.query_ids: list[int] = []

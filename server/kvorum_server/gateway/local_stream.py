@@ -65,6 +65,7 @@ class LocalStream:
 
     def _deliver_soon(self) -> None:
         # Replies are queued in the middle of a turn, and sometimes in the middle of ``post``.
+        # Delivery is deferred so that the consumer does not run inside either.
         if not self._is_delivery_due:
             self._is_delivery_due = True
             self._loop.call_soon(self._deliver)

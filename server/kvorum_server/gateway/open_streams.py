@@ -55,8 +55,8 @@ class OpenStreams:
     ) -> Hold:
         """Call `interrupt` if the client loses its permission for `method` during the block.
 
-        With `is_endless`, also call it when the node stops, and raise ClientClosed if it is already
-        stopping.
+        With `is_endless`, also call `interrupt` when the node stops, and raise ClientClosed if the
+        node is already stopping.
         """
         if self._is_stopping and is_endless:
             raise ClientClosed()

@@ -44,7 +44,7 @@ async def _transactions(
     client: AsyncClient, denial: str | None
 ) -> tuple[Sequence[TransactionInfo] | None, str]:
     """Return the unfinished transactions, or None on failure, and the reason if permission was
-    denied. A known `denial` skips the request.
+    denied.
     """
     if denial is not None:
         # Every partition would reject the request and log the rejection.

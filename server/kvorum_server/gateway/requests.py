@@ -93,7 +93,8 @@ def get_query(request: api.GetRequest, is_stale: bool) -> wire.Query:
 
 def add_request_id(command: wire.Submission, request_id: str) -> None:
     """Attach `request_id` and a hash of the contents to `command`, so that a retry is applied at
-    most once. Call this before setting fields that differ between retries.
+    most once. Call this before setting fields that differ between retries, because a retry must
+    have the same hash.
     """
     digest = blake2b(command.SerializeToString(), digest_size=DIGEST_BYTES).digest()
     command.request.id, command.request.digest = request_id.encode(), digest

@@ -89,7 +89,7 @@ async def serve_watch(
     seen: Mapping[int, int],
 ) -> None:
     """Stream events to `output` until the call is cancelled, or raise a KvorumError. Call this
-    inside ``Backend.embedded``.
+    inside ``Backend.embedded``, which keeps the user's client open.
 
     Args:
         watch: The library's watch. It validates the range, finds the start revisions and reads the

@@ -13,9 +13,10 @@ SLOW_QUANTILE = 0.99
 
 
 class ActivityLog:
-    """Records request rates and latencies per interval, for the dashboard.
+    """Records request rates and latencies per interval.
 
-    Call ``update`` more than once per interval. ``now`` is monotonic time in seconds.
+    Call ``update`` more than once per interval, because only that method ends an interval. ``now``
+    is monotonic time in seconds.
     """
 
     def __init__(self, instruments: Instruments, now: float) -> None:

@@ -122,7 +122,7 @@ class ApiCalls:
 
 class HttpExchange:
     """Streams one response, with flow control and within the shared memory limit. Call
-    :meth:`close` before the request's handler returns.
+    :meth:`close` before the request's handler returns, to release that memory.
     """
 
     def __init__(

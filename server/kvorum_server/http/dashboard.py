@@ -322,7 +322,7 @@ def _integer(
     *,
     default: str = "",
 ) -> int:
-    """Return the query parameter `name` as an integer. Raise HTTP error 400 if it is invalid."""
+    """Return the query parameter `name`. Raise HTTP error 400 if it is invalid."""
     text = request.query.get(name, default)
     try:
         number = int(text)

@@ -168,7 +168,7 @@ class JsonExchange(HttpExchange):
         return text
 
     def time_remaining(self) -> float | None:
-        """Return None, because an HTTP request has no deadline."""
+        """An HTTP request has no deadline."""
         return None
 
     # --- Response ---

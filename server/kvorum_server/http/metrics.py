@@ -73,7 +73,6 @@ class Metrics(Collector):
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the metrics of one scrape. Other collectors add those of the process."""
         status = self._status()
         yield from _request_metrics(self._instruments)
         yield from _timing_metrics(self._instruments, status)
