@@ -63,7 +63,7 @@ class Certificate:
     """The fields of a certificate that the CLI displays."""
 
     kind: str
-    """The type of certificate: ``ca``, ``node``, ``user``, or ``other`` if it is none of these."""
+    """``ca``, ``node``, ``user`` or ``other``."""
     name: str
     hosts: tuple[str, ...]
     """The host names and addresses that clients may use to connect to the node."""
@@ -114,7 +114,6 @@ class Files:
 
     @property
     def browser(self) -> Path:
-        """The PKCS #12 bundle of certificate and key, for browsers."""
         return self.directory / f"{self.stem}.p12"
 
     @property

@@ -132,6 +132,5 @@ def stop_for_archive(error: ArchiveError) -> Stop:
 
 
 def require_unix(feature: str) -> None:
-    """Raise Stop on Windows. `feature` names what needs a Unix system."""
     if sys.platform == "win32":
         raise Stop(Exit.REFUSED, f"{feature} is not supported on Windows; use WSL, Linux or macOS")

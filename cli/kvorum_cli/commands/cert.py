@@ -319,7 +319,7 @@ def describe_certificate(certificate: Certificate) -> str:
 
 
 def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> None:
-    """Describe a new certificate. `password` is that of its PKCS #12 file, if it has one."""
+    """Describe a new certificate. `password` protects its optional PKCS #12 file."""
     files = made.files
     if settings().json:
         browser = {"browser": str(files.browser), "browser_password": password} if password else {}

@@ -93,7 +93,7 @@ def _machine_problems(directory: Path) -> list[Problem]:
 
 
 def own_certificate_problems(path: Path, now: float) -> list[Problem]:
-    """Check the expiry of the CLI's certificate. `risks_of` covers only those of the cluster."""
+    """Check the expiry of the CLI's certificate. The SDK's `risks_of` checks the cluster's."""
     if importlib.util.find_spec("cryptography") is None:
         return []
     from kvorum_cli.certificates import Certificate, read_certificates

@@ -153,7 +153,7 @@ class Expiries:
         if info is not None or stale is None:
             return info
         # After a failover, the replica may not have the lease yet. A read at the item's revision
-        # moves the client to a replica that has reached it.
+        # moves the client to a replica that has reached that revision.
         with suppress(Compacted):
             await client.get(item.key, revision=item.mod_revision, max_staleness=stale)
         return await client.lease_info(lease, of_key=item.key, max_staleness=stale)

@@ -70,7 +70,7 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
     """Return the TLS settings for connecting to `cluster`, or False for plaintext.
 
     By default, the client certificate is the one that ``kvorum up`` issued. A certificate given on
-    the command line overrides it. A certificate from environment variables overrides it only if the
+    the command line takes precedence. One from environment variables is used only if the
     configured CA is this cluster's CA, because the shell may be set up for another cluster.
     """
     own = cluster.tls

@@ -103,7 +103,7 @@ def import_(
 
 
 class Spool:
-    """The parsed entries, stored in the temporary file `file`."""
+    """The parsed entries, stored in a temporary file."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -133,7 +133,10 @@ class Spool:
                 self.extremes[name] = measure, line, entry
 
     def batches(self) -> Iterator[list[FileEntry]]:
-        """Yield the entries in their original order, in batches in which no key occurs twice."""
+        """Yield the entries in their original order, in batches in which no key occurs twice.
+
+        The puts of a batch run concurrently, so two puts of one key could be reordered.
+        """
         self._file.seek(0)
         batch: dict[bytes, FileEntry] = {}
         size_bytes = 0

@@ -17,7 +17,7 @@ from kvorum_proto.user_files import encoding_of
 
 CHUNK_BYTES = 1 << 16
 VALUE_CHARACTERS_MAX = 16 << 20
-"""The maximum length of one JSON value in the input, in characters.
+"""The maximum length of one JSON value in the input.
 
 With the default limits, any key and value fit, even if every byte is a six-character escape.
 """

@@ -111,7 +111,6 @@ class ExportWriter:
         self._write(self._marked(LAST_ENDING) if self.count > 1 else self._held)
 
     def fail(self) -> None:
-        """Write the line that marks the export as incomplete."""
         self._write(INCOMPLETE_LINE)
 
     def _marked(self, ending: str) -> str:

@@ -62,7 +62,6 @@ class Report:
 
     @property
     def operations(self) -> int:
-        """The number of successful operations."""
         return self.latencies_us.total()
 
     @property

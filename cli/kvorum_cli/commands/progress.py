@@ -25,10 +25,7 @@ Show = Callable[[str, int, int | None], None]
 
 @contextlib.contextmanager
 def progress_bar(activity: str, *, hidden: bool = False, in_bytes: bool = True) -> Iterator[Show]:
-    """Show a progress bar on standard error, unless it is not a terminal, the output format is
-    JSON, or `hidden` is set. The amounts are shown as sizes with `in_bytes`, and otherwise as
-    counts.
-    """
+    """Show a progress bar on standard error. The amounts are counts unless `in_bytes` is set."""
     if hidden or not sys.stderr.isatty() or settings().json:
         yield lambda words, done_bytes, total_bytes: None
         return

@@ -47,7 +47,7 @@ class Options:
 
     file: Path
     stream: BinaryIO | None = None
-    """The backup as a seekable stream, if `file` is an archive or a subprocess cannot open it."""
+    """The backup as a seekable stream, if `file` is an archive or inaccessible to a subprocess."""
     partitions: int | None = None
     replicas: int | None = None
     revision_bump: int | None = None
@@ -150,7 +150,7 @@ def restore_here(
         raise
     names = tuple(node.name for node in manifest.nodes)
     # Omit the server's warning about reused fencing tokens if the first revision came from the
-    # clock, because every later restore then starts at a higher one.
+    # clock, because every later restore then starts at a higher revision.
     warnings = tuple(
         warning
         for warning in restored.warnings

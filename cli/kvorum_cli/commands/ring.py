@@ -126,10 +126,7 @@ def json_ring(view: RingView) -> dict[str, object]:
 
 
 def json_partition(part: PartitionView) -> dict[str, object]:
-    """Return a partition's key hash range, leader and replicas for JSON output.
-
-    The hashes are hex strings, because many JSON parsers cannot represent 64-bit integers.
-    """
+    # The tokens are hex strings, because many JSON parsers cannot represent 64-bit integers.
     return {
         "group": part.group,
         "token_first": f"{part.token_first:016x}",

@@ -76,7 +76,6 @@ class Word:
 
     @property
     def keyword(self) -> str:
-        """The text, or "" if the word was quoted."""
         return "" if self.quoted else self.text
 
     @property

@@ -186,7 +186,7 @@ async def run_for(
 ) -> None:
     """Run `command` for `event`, with the `cluster` variables in its environment.
 
-    If it fails, raise Stop with a message that recommends resuming with the options `retry`.
+    If `command` fails, raise Stop and recommend resuming with the options `retry`.
     """
     variables = {
         "KVORUM_EVENT_KIND": event.kind,
@@ -206,7 +206,7 @@ async def run_for(
 
 
 def variable(key: bytes) -> str:
-    """Decode `key` for an environment variable. Escape it if it has a NUL, which is not allowed."""
+    """Decode `key` for an environment variable, which cannot contain a NUL."""
     return escape(key) if b"\x00" in key else os.fsdecode(key)
 
 
