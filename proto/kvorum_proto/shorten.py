@@ -11,8 +11,7 @@ _LONG_WORD = re.compile(r"(\S{60})\S{200,}(\S{20})")
 
 
 def shorten(message: str) -> str:
-    """Shorten `message` by replacing the middle of each very long word with "...". If the whole
-    message is too long, replace its middle in the same way.
+    """Replace the middle of an overlong `message`, and of each overlong word, with "...".
 
     >>> shorten("key 'a' not found")
     "key 'a' not found"

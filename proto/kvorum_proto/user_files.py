@@ -93,7 +93,7 @@ def scratch_near(path: Path) -> Path | None:
 
 @contextmanager
 def seekable(file: BinaryIO, near: Path) -> Iterator[BinaryIO]:
-    """Yield `file`, or an unnamed copy beside `near` if it is a pipe."""
+    """Yield `file`, or an unnamed copy beside `near` if `file` is a pipe."""
     if file.seekable():
         yield file
         return

@@ -88,7 +88,7 @@ class GrpcStream:
             return StreamBroken("the stream is closed")
         code = await self._call.code()
         details = await self._call.details()
-        # The caller must recognize an expired token, even if it has one of these statuses.
+        # Keep the message of an expired token, because the client recognizes the expiry by it.
         if code in CONNECTION_LOST_STATUSES and TOKEN_EXPIRED not in str(details):
             return StreamBroken("connection closed")
         return StreamBroken(str(details or code.name.lower()), code.name)
@@ -119,8 +119,9 @@ async def dial(
 ) -> GrpcStream:
     """Open a gRPC stream to `address` (``host:port``) for an RPC method such as ``KV/Session``.
 
-    The caller must close it. `tls`, `server_name` and `token` are as in ``stream.dial``. Raise
-    StreamBroken on failure, at the latest after CONNECT_SECONDS_MAX (TLS_SECONDS_MAX with `tls`).
+    The caller must close the stream. `tls`, `server_name` and `token` are as in ``stream.dial``.
+    Raise StreamBroken on failure, at the latest after CONNECT_SECONDS_MAX (TLS_SECONDS_MAX with
+    `tls`).
     """
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX if tls is None else TLS_SECONDS_MAX):

@@ -124,7 +124,7 @@ class Stream(asyncio.Protocol):
         self._callback: Callable[[bytes], None] | None = None
         """The callback for incoming frames. If None, they are queued for ``read``."""
         self._failure: BaseException | None = None
-        """An exception from the callback, which ``read`` raises."""
+        """The exception that the callback has raised, if any."""
         self._writer: asyncio.Future[None] | None = None
         self.is_full = False
         self._broken: tuple[str, str] | None = None
@@ -375,7 +375,7 @@ def address_of(transport: asyncio.BaseTransport) -> str:
 
 
 def written(name: tuple[Any, ...]) -> str:
-    """Format a socket address tuple as a ``host:port`` string. An IPv6 host is put in brackets.
+    """Format a socket address as ``host:port``.
 
     >>> written(("10.0.0.7", 7400)), written(("::1", 7400, 0, 0))
     ('10.0.0.7:7400', '[::1]:7400')
@@ -547,7 +547,7 @@ def _keep_alive(connection: socket.socket, unacknowledged_ms_max: int) -> None:
 
 
 def _clause(error: OSError) -> str:
-    """Return a short phrase that describes a connection error, for use in an error message.
+    """Return the message of the StreamBroken for a connection error.
 
     >>> _clause(ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed ..."))
     'connection refused'

@@ -62,8 +62,7 @@ class AccountTable:
     roles: dict[str, Role] = field(default_factory=dict)
     state: AuthState = field(default_factory=AuthState)
     revoked_certificates: dict[str, RevokedCertificate] = field(default_factory=dict)
-    """The revoked certificates, keyed by serial number. They are rejected even if auth is disabled.
-    """
+    """Keyed by serial number. These certificates are rejected even if auth is disabled."""
     token_ends: dict[bytes, int] = field(default_factory=dict)
     """The expiry times of renewed tokens, keyed by the signed part of the token. Unlike the other
     fields, this dictionary is changed in place.
@@ -115,7 +114,6 @@ class AccountTable:
         return [self.roles[name] for name in user.roles]
 
     def name_of(self, number: int) -> str | None:
-        """Return the name of the user with this numeric id, or None if the user does not exist."""
         return next((user.name for user in self.users.values() if user.number == number), None)
 
     def author_name(self, number: int) -> str:

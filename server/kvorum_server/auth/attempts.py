@@ -15,8 +15,9 @@ ADDRESSES_MAX = 10_000
 
 
 class Attempts:
-    """Rate-limits logins by counting the failed ones per client address. In all methods, ``now`` is
-    monotonic time in seconds.
+    """Rate-limits logins by counting the failed ones per client address.
+
+    `now` is monotonic time in seconds.
 
     >>> attempts = Attempts()
     >>> for _ in range(FAILURES_MAX):

@@ -46,7 +46,7 @@ RECENT_MAX = 50_000
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
     connection: int
-    """The node's id for the client's stream, from which it looks up the sender's address."""
+    """The id of the client's stream, by which the node looks up the sender's address."""
     user: int
     """The numeric id of the user who sent the request, or 0 if no user is recorded."""
     what: str

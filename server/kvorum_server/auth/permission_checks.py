@@ -171,8 +171,8 @@ def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bo
 
     Renewals are frequent, so only the first RENEWAL_KEYS_CHECKED keys are checked.
     """
-    # A lease without keys in this partition must still be renewable here, because its holder loses
-    # it when it expires in any partition. That needs only some write permission.
+    # A lease without keys in this partition must still be renewable here, because expiry in any
+    # partition ends the whole lease. Such a renewal needs only some write permission.
     if not permissions.writes:
         return False
     return _has_all(

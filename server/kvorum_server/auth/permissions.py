@@ -62,7 +62,6 @@ class Permissions:
 
     @property
     def is_administrator(self) -> bool:
-        """Whether the user may change users or the cluster's membership."""
         return self.may("users") or self.may("members")
 
     @property

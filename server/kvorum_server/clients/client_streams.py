@@ -79,8 +79,8 @@ class ClientStreams:
         self._checked_version = access.version
         self.config = config
         self.streams_max = config.client_calls_max
-        """The limit on streams. Outside the simulator, the node replaces it with a value that
-        depends on its file descriptors.
+        """The limit on streams. Outside the simulator, the node replaces this default with a value
+        that depends on the limit on open files.
         """
         self.post = post
         self.hello = hello
@@ -135,7 +135,6 @@ class ClientStreams:
 
     @property
     def usage(self) -> tuple[int, int]:
-        """The streams that have completed their handshake, and their limit."""
         return len(self._greeted), self.streams_max
 
     def greet(self, number: int, identity: Identity | None) -> None:

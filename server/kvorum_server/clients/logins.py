@@ -199,9 +199,7 @@ class Logins:
         return self._access.issue(identity, self.token_seconds, is_renewable=is_renewable)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """Return `caller` with a new token if auth is enabled. Raise LoginRejected if the login
-        fails.
-        """
+        """Return `caller`, with a new token if auth is enabled, or raise LoginRejected."""
         if not self._access.is_enforced:
             return caller
         return dataclasses.replace(

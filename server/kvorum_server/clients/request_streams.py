@@ -212,9 +212,8 @@ class RequestStreams:
             stream.revalidate()
 
     def refresh_overload(self, *, engine_is_behind: bool, watch_bytes: int = 0) -> None:
-        """Record `engine_is_behind`, and recompute whether unsent replies use too much memory.
-        `watch_bytes` is the size of the unsent watch events. This is expensive, so call it once per
-        tick.
+        """Recompute whether unsent replies use too much memory. Call this only once per tick,
+        because it visits every stream. `watch_bytes` is the size of the unsent watch events.
         """
         self.engine_is_behind = engine_is_behind
         waiting = sum(stream.waiting_bytes for stream in self._open.values())

@@ -142,7 +142,7 @@ class WatchStreams:
         del self._open[number]
 
     def deliver(self, watched: Watched) -> None:
-        """Pass `watched` to its stream or subscriber, or drop it if that is closed."""
+        """Pass `watched` to its stream or subscriber, unless the stream is closed."""
         stream = self._open.get(watched.connection)
         if stream is not None:
             stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))

@@ -635,9 +635,7 @@ class ConsensusCore:
     # --- Shared by the roles ---
 
     def send(self, target: ReplicaId, message: ConsensusMessage) -> None:
-        """Queue `message` for the replica `target`. The message is sent without waiting for a disk
-        sync, so it must not depend on a pending log write.
-        """
+        """Queue a message that is sent without a sync, and so must not depend on pending writes."""
         self.output.messages.append((target, message))
 
     def send_after_sync(
@@ -688,7 +686,7 @@ class ConsensusCore:
         )
         for replica in self._other_voters():
             self.send(replica, request)
-        candidate.count(self.replica, True)  # it grants its own pre-vote
+        candidate.count(self.replica, True)  # a pre-vote need not be durable
 
     def start_election(self, *, transfer: bool, connection_lost: bool) -> None:
         """Become a candidate in the next term (Raft paper, section 5.2).
@@ -721,7 +719,7 @@ class ConsensusCore:
         assert term >= self.term, "the term must not decrease"
         assert leader != self.replica, "a replica cannot follow itself"
         if isinstance(self.state, Leader):
-            self.record_log_time(self.state.log_time)  # in case it is elected again
+            self.record_log_time(self.state.log_time)  # in case this replica is elected again
             self.output.snapshot_targets.clear()
         if term > self.term:
             self._enter_term(term)
