@@ -55,7 +55,7 @@ class LocalNode:
     supported_level: int
     initial_cluster_hash: bytes
     bootstrap: Bootstrap | None
-    """The cluster's bootstrap record, or None on a fresh node."""
+    """None on a fresh node."""
     choices: Mapping[str, str] = field(default_factory=dict)
     """The cluster's values of the options ``consensus`` and ``write_quorum``. A fresh node has its
     configured values.

@@ -108,8 +108,8 @@ class PeerConnections:
                 dialling.ended(await self._dial_once(contact))
 
     async def _dial_once(self, contact: Contact) -> NodeId:
-        """Connect, and exchange messages until the stream ends. Return the peer's identity, or 0 if
-        the connection or the handshake failed.
+        """Exchange messages with `contact` until the stream ends. Return its identity, or 0 if the
+        connection or the handshake failed.
         """
         try:
             stream = await self._open(contact.address)

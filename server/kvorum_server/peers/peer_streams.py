@@ -69,8 +69,8 @@ REFUSED = "FAILED_PRECONDITION"
 NOT_EXPECTED = "PERMISSION_DENIED"
 MALFORMED = "INVALID_ARGUMENT"
 REPLACED = "ABORTED"
-"""The gRPC status code with which a node closes a peer stream that it no longer needs: a newer
-stream has replaced it, the node is stopping, or the address led to the wrong peer.
+"""The stream is no longer needed: a newer stream has replaced it, the node is stopping, or the
+address led to the wrong peer.
 """
 
 
@@ -81,9 +81,7 @@ class RejectedByPeer(Exception):
 class LocalPeer(Protocol):
     """The part of the local node that ``PeerStreams`` uses."""
 
-    def introduction(self) -> LocalNode:
-        """Return this node's current data for handshakes."""
-        ...
+    def introduction(self) -> LocalNode: ...
 
     def contacts(self, connected: int) -> Sequence[Contact]:
         """Return the peers that this node should connect to. These are normally the cluster's
@@ -143,7 +141,6 @@ class PeerStream(QueuedStream[Packet]):
         self.close()
 
     def frames(self) -> list[bytes]:
-        """Return the queued messages as frames, with votes and heartbeats first."""
         return encode_packets(self.take())
 
 
@@ -287,9 +284,6 @@ class PeerStreams:
                 self._dial(address)
 
     def known(self, address: str) -> Contact | None:
-        """Return the peer that is expected at `address`. Return None if there is none, or if this
-        node is stopping.
-        """
         return None if self._is_closing else self._contacts.get(address)
 
     def stop_dialling(self, address: str, lost: NodeId) -> None:
@@ -519,8 +513,8 @@ class PeerStreams:
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
 
     def _learn_address(self, hello: PeerHello) -> None:
-        """Store the address in `hello` if it is new: the member has moved, or joined while this
-        node was down.
+        """Store a new address from `hello`, whose sender has moved, or joined while this node was
+        down.
         """
         if hello.identity in self._streams or self._member.introduction().bootstrap is None:
             return
@@ -586,7 +580,9 @@ class PeerStreams:
             self._expelled(reason)
 
     def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
-        """Log the `rejection` of a dialled peer. If it is permanent, stop a fresh node."""
+        """Log the `rejection` of a dialled peer. A permanent one stops this node if this node is
+        fresh.
+        """
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
         if is_fresh and not isinstance(rejection, NotExpected):

@@ -1,7 +1,7 @@
 """The bootstrap record, which holds a cluster's id, its settings and its initial members.
 
 The first node in ``initial_cluster`` creates the record after all initial nodes have connected and
-reported an empty data directory. Each of them stores it before doing anything else and never
+reported an empty data directory. Each node stores the record before doing anything else and never
 replaces it.
 
 The record lists the name and identity of each initial member. A node that lost its disk restarts
@@ -114,8 +114,8 @@ def common_level(hellos: Iterable[PeerHello]) -> int:
 
 
 def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
-    """Return `config` with the ``CLUSTER_SETTINGS`` of `bootstrap`, or their defaults if it lacks
-    them. Replicas with different values would diverge.
+    """Return `config` with the ``CLUSTER_SETTINGS`` of `bootstrap`, using the default for any that
+    the record lacks. Replicas with different values would diverge.
 
     >>> configured = Config(session_window=7, tick_ms=10)
     >>> effective = with_cluster_settings(configured, Bootstrap(settings={"session_window": 64}))

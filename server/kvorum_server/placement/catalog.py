@@ -343,7 +343,6 @@ class CatalogMachine:
         return results
 
     def _execute(self, submission: Submission, index: int, log_time: int) -> Error | None:
-        """Apply one command, and return an Error if it is rejected."""
         if submission.session:
             return Error(
                 code=ErrorCode.SESSION_EXPIRED,
@@ -449,7 +448,6 @@ class CatalogMachine:
 
     @property
     def needs_token_key(self) -> bool:
-        """Whether users exist without a signing key, or the key must be replaced."""
         has_no_key = bool(self.accounts.users) and not self.accounts.state.token_key
         return has_no_key or self._must_replace_key
 
@@ -588,9 +586,7 @@ class CatalogMachine:
         return result
 
     def members(self) -> list[MemberInfo]:
-        """Return all cluster members, including those that are being removed, sorted by
-        identity.
-        """
+        """Return all members, including those that are being removed."""
         return [self.roster.members[identity] for identity in sorted(self.roster.members)]
 
     def placement(self, group: GroupId) -> Placement:
@@ -609,8 +605,9 @@ class CatalogMachine:
 
     def maintenance(self, log_time: int) -> list[Submission]:
         """Return a no-op that persists the log time, if one is due and auth is enabled."""
-        # Tokens expire by log time, so the last entry must be recent: the time resumes from it
-        # after a cluster restart, and `kvorum-server token` uses it to compute a token's expiry.
+        # Tokens expire by log time, so the last entry must be recent: the time resumes from that
+        # entry's stamp after a cluster restart, and `kvorum-server token` uses the stamp to compute
+        # a token's expiry.
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             # Raising the level to its current value changes nothing.
             return [Submission(raise_level=RaiseLevel(level=self._level))]

@@ -66,7 +66,6 @@ def ring_nodes(
 def target_nodes(
     roster: Roster, nodes: Collection[RingNode], *, partitions: int, replicas: int
 ) -> Targets:
-    """Return the nodes that should hold each partition, keeping existing replicas if possible."""
     present = {placement.group: _voters(placement) for placement in roster.partitions}
     return place(present, nodes, partitions=partitions, replicas=replicas)
 

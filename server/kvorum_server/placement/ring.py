@@ -53,8 +53,8 @@ class RingNode:
     weight: int = 1
     """The node's relative share of the replicas and of the preferred leaders."""
     accepts: bool = True
-    """Whether new replicas may be placed on the node. It is false if, for example, the node is
-    unreachable or its disk is full. The node then keeps its existing replicas.
+    """Whether new replicas may be placed on the node. An unreachable node, or one with a full disk,
+    accepts none but keeps its existing replicas.
     """
 
 
@@ -251,7 +251,6 @@ class _Layout:
         return not self._fits(group, node), is_full
 
     def excess(self) -> dict[NodeId, float]:
-        """Return each node's number of replicas minus its fair share."""
         return {node: len(self._groups[node]) - share for node, share in self._shares.items()}
 
     def movable_replica(

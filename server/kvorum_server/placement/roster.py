@@ -385,8 +385,8 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
-        """Mark `member` as leaving; ``_finish_removal`` does the rest. Unless `immediately`, it
-        keeps its partitions until they have moved.
+        """Mark `member` as leaving; ``_finish_removal`` does the rest. Unless `immediately`, the
+        member keeps its partitions until they have moved.
         """
         member.leaving_since = version
         for expected in self.expected.values():
@@ -470,7 +470,7 @@ class Roster:
             self.removed[member.identity] = member
 
     def _is_free_of(self, group: GroupId, member: MemberInfo) -> bool:
-        """Return whether `group` has reported a configuration without `member` since it left."""
+        """Return whether an up-to-date report of `group` omits the leaving `member`."""
         # A report's version never exceeds that of its placement. If the placement has not changed
         # since `member` started to leave, a report of the placement's version is recent enough.
         report = self.reports.get(group)

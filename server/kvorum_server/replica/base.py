@@ -73,7 +73,7 @@ class ReplicaBase:
     # --- Time and role ---
 
     def at(self, now: int) -> None:
-        """Update this replica's clock to `now`, the node's monotonic time in milliseconds."""
+        """Set the clock to `now`, the node's monotonic time in milliseconds."""
         self._now = now
         self.consensus.at(now)
 
@@ -202,7 +202,6 @@ class ReplicaBase:
         self._sender_nodes[source] = peer
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the id of the node that hosts `replica`, or None if it is unknown."""
         # The local configuration may be too old to list `replica`, for example if `replica` joined
         # recently and is now the leader. In that case, use the node that sent its messages.
         return self.consensus.configuration.identity_of(replica) or self._sender_nodes.get(replica)

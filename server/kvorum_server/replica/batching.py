@@ -140,8 +140,7 @@ def admit(
     is_quota_only: bool = False,
     authorizer: Authorizer | None = None,
 ) -> Admitted:
-    """Parse and validate the encoded CommandBatch `commands`. Return the accepted commands, and an
-    error for each rejected one.
+    """Parse and validate the encoded CommandBatch `commands`.
 
     Args:
         ids: The request id of each command.

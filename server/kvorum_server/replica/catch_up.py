@@ -157,8 +157,8 @@ class CatchUps:
         return True
 
     def rejected(self, source: ReplicaId, response: AppendResponse) -> None:
-        """Handle a rejected append. Ignore it unless its previous entry was ``sent``, as in a
-        probe.
+        """Handle a rejected append. Ignore the response unless the append directly followed
+        ``CatchUp.sent``, as a probe does.
         """
         catch_up = self._followers.get(source)
         consensus = self._replica.consensus

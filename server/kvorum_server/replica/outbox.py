@@ -115,7 +115,9 @@ class Outbox:
         name_of: Callable[[int], str] = str,
     ) -> None:
         self.wall_us = wall_us
-        """The Unix time in microseconds, or 0. It dates revisions, and must not decide anything."""
+        """The Unix time in microseconds, or 0. It dates revisions, and must not decide anything,
+        because the system clock can jump.
+        """
         self.name_of = name_of
         """Returns the name of the user with a given number."""
         self.budget = TurnBudget(Config()) if budget is None else budget

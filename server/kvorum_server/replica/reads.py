@@ -108,7 +108,7 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_ready(self) -> bool:
-        """Whether ``take`` has an item to return. Items of paused connections do not count."""
+        """Whether a connection that is not paused has an item."""
         return bool(self._ready)
 
     @property
@@ -116,7 +116,6 @@ class RoundRobin(Generic[Item]):
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:
-        """Add `item` to the end of the queue of `connection`, or with `first` to its front."""
         queue = self._paused.get(connection)
         if queue is None:
             queue = self._ready.get(connection)
@@ -231,7 +230,6 @@ class ReadQueue:
         self.waiting += 1
 
     def add_stale(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:
-        """Queue a query that needs no read index."""
         self._stale.append((connection, request, query, moment))
         self.waiting += 1
 

@@ -200,7 +200,7 @@ class Replica(ReplicaBase):
                 self.step_consensus(source, message)
 
     def learn_commit(self, term: int, commit: int, is_awaited: bool) -> None:
-        """Handle a ``CommitReported`` event."""
+        """Handle an ``events.CommitReported``."""
         self.consensus.learn_commit(term, commit)
         self._backlog_is_due |= is_awaited
 
@@ -409,7 +409,6 @@ class Replica(ReplicaBase):
 
     @property
     def has_work(self) -> bool:
-        """Whether there are queries to run, new requests, or snapshot chunks to send."""
         requests = self.requests
         return requests.reads.has_work or requests.has_new or self.transfers.has_work
 

@@ -100,7 +100,7 @@ class Requests:
         self._urgent = Batcher(config, self._lease_keys, self._prepared_keys)
         self._batcher = Batcher(config, self._lease_keys, self._prepared_keys)
         self._pending: dict[int, Pending] = {}
-        """The entries that are appended but not applied, by index."""
+        """Keyed by log index."""
         self._pending_commands = 0
         self._own: Counter[int] = Counter()
         """The number of the node's own commands in flight, by slot (see ``THIS_NODE``)."""
@@ -307,9 +307,10 @@ class Requests:
             self._submit_to_slot([_in_slot(expiry, AWAITED_EXPIRY)])
 
     def flush_postponed(self) -> None:
-        """Add the postponed commands, which finish transactions, to the next entry.
+        """Add the postponed ``finish`` commands to the next entry.
 
-        Call this before queuing a new command, so that their locks are released before it runs.
+        Call this before queuing a new command, so that the command does not find keys still locked
+        by those transactions.
         """
         for connection, admitted in self._postponed:
             self._batcher.add(connection, admitted)
@@ -464,7 +465,8 @@ class Requests:
 
     def _propose_follow_ups(self, level: int, outbox: Outbox) -> None:
         self._log_was_full = False
-        # `propose` has just emptied `_urgent`, so it can pack the follow-ups into entries.
+        # `propose` has just emptied `_urgent`, so that batcher can pack the follow-ups into
+        # entries.
         for admitted in self.follow_ups.values():
             self._urgent.add(THIS_NODE, admitted)
         for batch in self._urgent.take():
