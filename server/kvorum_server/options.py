@@ -290,8 +290,7 @@ def _nearest(word: str, candidates: Iterable[str]) -> str | None:
 
 
 def _convert(name: str, given: _RawValue) -> int | str | Path:
-    """Convert the raw value of the server option `name` to that option's type: integer, string or
-    path. Raise ConfigError if the value is invalid.
+    """Convert `given` to the type of the option `name`. Raise ConfigError if the value is invalid.
 
     Environment variables in paths are not expanded.
     """

@@ -181,9 +181,7 @@ class HttpServer:
         self, routes: Sequence[web.RouteDef], calls: ApiCalls | None = None
     ) -> Callable[[], asyncio.Protocol]:
         """Start an aiohttp application that serves `routes`, and return its asyncio protocol
-        factory.
-
-        Once ``CONNECTIONS_MAX`` connections are open, new ones are rejected with status 503.
+        factory, which enforces ``CONNECTIONS_MAX``.
         """
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)

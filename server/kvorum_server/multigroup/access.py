@@ -83,7 +83,7 @@ class Access:
         requires_tls: bool,
     ) -> None:
         self.config = Config()
-        """The node's options with the cluster limits. It is set before any replica is created."""
+        """The node's options with the cluster limits, set before any replica is created."""
         self.auditor = auditor
         self._replicas = replicas
         self._directory = directory

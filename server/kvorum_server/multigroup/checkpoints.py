@@ -108,7 +108,9 @@ class Checkpoints:
         self._waiting.append(action)
 
     def start_when_due(self, now: int) -> None:
-        """Start a checkpoint if one is due. The applied rows must be in the engine."""
+        """Start a checkpoint if one is due. The applied rows must be in the engine, so that the
+        flush covers the applied indexes that the checkpoint records.
+        """
         if self._begun_at is None:
             self._begun_at = now
         config = self._config

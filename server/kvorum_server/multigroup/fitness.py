@@ -189,8 +189,8 @@ class Fitness:
         return {peer for peer in self._peers if self.may_lead(peer)}
 
     def is_too_slow(self, peer: NodeId) -> bool:
-        """Return whether `peer`, unlike this node, is too slow to vote. A transfer to it would only
-        interrupt writes.
+        """Return whether `peer`, unlike this node, is too slow to vote. A transfer to `peer` would
+        only interrupt writes.
         """
         return self.cannot_vote(peer) and not self.cannot_vote(None)
 

@@ -205,8 +205,8 @@ class GroupRequests:
         return reachable[self._last_number % len(reachable)] if reachable else None
 
     def _send(self, number: int, call: GroupRequest, target: NodeId | None, outbox: Outbox) -> None:
-        """Send `call` to `target`. Without a target, drop it; a deferred request is then retried at
-        the next tick, up to ``EARLY_RETRIES_MAX``.
+        """Send `call` to `target`. Without a target, drop the call; a deferred request is then
+        retried at the next tick, up to ``EARLY_RETRIES_MAX``.
         """
         if target is None:
             del self._calls[number]
@@ -277,7 +277,6 @@ class GroupRequests:
 
     @property
     def has_pending(self) -> bool:
-        """Whether any call or retry timer is pending."""
         return bool(self._calls or self._deferred_requests)
 
     @property

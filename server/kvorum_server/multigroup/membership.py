@@ -296,8 +296,8 @@ class MembershipManager:
                 )
 
     def _report(self, replica: Replica, outbox: Outbox) -> None:
-        """Report the applied configuration of `replica` to the catalog, unless the catalog already
-        has it or it is a joint configuration.
+        """Report the applied configuration of `replica` to the catalog, unless that configuration
+        is joint or is already recorded there.
         """
         catalog = self._directory.catalog
         index = replica.applied_configuration_index
@@ -320,7 +320,7 @@ class MembershipManager:
         self.call(Submission(report_group=ReportGroup(report=report)), outbox)
 
     def _describe(self, outbox: Outbox) -> None:
-        """Update this node's entry in the catalog if it is out of date."""
+        """Update this node's catalog entry if it is out of date."""
         catalog = self._directory.catalog
         known = None if catalog is None else catalog.roster.members.get(self._identity)
         if known is None or known.leaving_since:
@@ -351,7 +351,7 @@ class MembershipManager:
 
     def _generate_token_key(self, outbox: Outbox) -> None:
         """On the catalog's leader, generate the key that signs tokens. This happens as soon as the
-        catalog needs one, so that it exists when auth is enabled.
+        catalog needs one, so that the key exists when auth is enabled.
         """
         catalog = self._directory.catalog
         if catalog is None or not catalog.needs_token_key:
@@ -482,7 +482,7 @@ class MembershipManager:
 
     def is_reachable(self, identity: NodeId) -> bool:
         """Return whether the node `identity` responds and its disk does not hang. Call this on the
-        catalog's leader.
+        catalog's leader, because only a leader tracks responses.
         """
         return identity in self._alive(self._replicas.by_group[CATALOG_GROUP]).values()
 

@@ -294,7 +294,7 @@ class ReplicaManager:
         return self._skipper.skippable_ticks
 
     def skip_ticks(self, ticks: int) -> None:
-        """Count `ticks` skipped ticks. Do not call this during a turn."""
+        """Count the `ticks` that the node has slept through. Call this between turns."""
         self._skipper.skip(ticks)
 
     def _deactivate_idle(self) -> None:
@@ -706,7 +706,7 @@ class ReplicaManager:
         )
 
     def check_invariants(self) -> None:
-        """Do not call this during a turn."""
+        """Check the invariants, which hold only between turns."""
         assert len(self._overlay) == 0, "the turn left unwritten rows"
         self._writes.check_invariants()
         self._watches.check_invariants()

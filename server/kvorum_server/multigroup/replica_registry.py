@@ -106,15 +106,15 @@ class ReplicaRegistry:
     # --- Creation and removal ---
 
     def begin(self, bootstrap: Bootstrap) -> None:
-        """Adopt the cluster's settings from `bootstrap`. This must precede creating replicas."""
+        """Adopt the cluster's settings from `bootstrap`, which creating a replica requires."""
         self.bootstrap = bootstrap
         self.config = with_cluster_settings(self.config, bootstrap)
 
     def add(self, recovered: RecoveredReplica) -> Replica:
         """Assemble and register the replica that `recovered` describes.
 
-        Raise StateDamaged if its state is older than its checkpoint, and WalDamage if it has
-        applied an entry that the log lacks.
+        Raise StateDamaged if its state is older than its checkpoint, and WalDamage if that state
+        includes an entry that the log lacks.
         """
         assert self.bootstrap is not None
         group = recovered.group

@@ -213,7 +213,7 @@ class WatchManager:
             watches.join(watch)
 
     def _forget(self, watcher: ConnectionWatches, number: int) -> None:
-        """Remove a watch. Do nothing if it has already ended."""
+        """Remove a watch, unless it has already ended."""
         known = watcher.watches.pop(number, None)
         if known is not None:
             group, watch = known

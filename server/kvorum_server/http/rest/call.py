@@ -12,9 +12,7 @@ from kvorum_server.http.rest.urls import Parameters
 
 @dataclass(frozen=True, slots=True)
 class RestCall:
-    """A request and the objects that serve it. ``client`` has the permissions of the request's
-    user.
-    """
+    """A request and the objects that serve it. ``client`` has the user's permissions."""
 
     request: web.Request
     parameters: Parameters

@@ -18,7 +18,6 @@ EVENT_HEADERS = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
 
 
 def item_document(item: Item | wire.Item, *, has_value: bool = True) -> dict[str, object]:
-    """Return `item` as a JSON object. A key or value that is not UTF-8 is encoded as base64."""
     return {
         **bytes_field("key", item.key),
         **(bytes_field("value", item.value) if has_value else {}),
