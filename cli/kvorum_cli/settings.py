@@ -110,7 +110,6 @@ class Settings:
 
     @property
     def namespace_or_default(self) -> str:
-        """The namespace from the option or the environment, or "" for none."""
         given = self.namespace
         return os.environ.get(NAMESPACE_VARIABLE, "") if given is None else given
 
@@ -245,7 +244,7 @@ def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
         return user, None, None
     password = _password_of(user, file)  # an unusable file is a usage error
     if file is not None and file != STANDARD_INPUT and os.path.isfile(os.path.expanduser(file)):
-        return user, None, file  # the client reads it again if the password changes
+        return user, None, file  # the client rereads the file if the password changes
     return user, password, None
 
 

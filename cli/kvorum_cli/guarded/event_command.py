@@ -104,9 +104,7 @@ class EventCommand:
             self._forward_signal(number)
 
     def _end_by(self, number: int) -> None:
-        """Restore the signal handlers and raise the signal `number`, which normally ends the
-        process.
-        """
+        """Pass the signal `number` to its original handler, which normally ends the process."""
         self._stack.close()
         signal.raise_signal(number)
 

@@ -280,7 +280,7 @@ class HeldCommand:
             pause = self._schedule.pause(remaining)
             if not pause:
                 break
-            self._allow(remaining)  # postpone the time at which the watchdog kills the child
+            self._allow(remaining)
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
                     await held.lost.wait()
@@ -301,7 +301,7 @@ class HeldCommand:
             os.write(self._watchdog.stdin.fileno(), watchdog.DEADLINE.pack(until))
         except BrokenPipeError:
             if self._watchdog.wait() == watchdog.OVERDUE:
-                return  # it has killed the command; keep its exit code for `_was_killed_overdue`
+                return  # keep this watchdog, because `_was_killed_overdue` needs its exit code
             # The watchdog itself was killed.
             self._watchdog.communicate()
             self._watchdog = self._start_watchdog()
@@ -329,7 +329,7 @@ class HeldCommand:
     async def _end(self) -> None:
         """Terminate the command and its process group, and wait for them to exit. Idempotent."""
         self._variables.close()
-        # Closing its pipe makes the watchdog terminate the command.
+        # `communicate` closes the pipe, which makes the watchdog terminate the command.
         await asyncio.to_thread(self._watchdog.communicate)
         if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # the watchdog was killed
             watchdog.end(self._group, self._marker, until=0.0)  # sends SIGKILL immediately

@@ -2,7 +2,7 @@
 
 ``kvorum lock`` starts this process and then its watchdog before it acquires the lock, so the
 command never runs unsupervised. The launcher waits for the command's environment variables on a
-pipe. If the pipe closes without them, it exits without running the command.
+pipe. If the pipe closes without them, the launcher exits without running the command.
 
 Run as a script by an isolated interpreter: ``launcher DESCRIPTOR PATH COMMAND...``.
 """
@@ -17,7 +17,7 @@ CANNOT_RUN = 126
 
 
 def wait(pipe: int) -> dict[str, str] | None:
-    """Return the command's environment variables from `pipe`, or None if it must not run."""
+    """Return the environment variables from `pipe`, or None if the command must not run."""
     with open(pipe, "rb") as file:
         text = file.read()
     return json.loads(text) if text else None

@@ -65,7 +65,6 @@ class ManifestNode:
 
     @property
     def dns_address(self) -> str:
-        """The address on which the node serves DNS, if enabled."""
         host, _, port = self.address.rpartition(":")
         return f"{host}:{int(port) + DNS_PORT_DISTANCE}"
 
@@ -428,7 +427,6 @@ class LocalCluster:
         return self.directory / f"{name}.log"
 
     def pid_of(self, name: str) -> int | None:
-        """Return the PID in the node's PID file, or None if there is none."""
         try:
             return int(self._pid_file(name).read_text(encoding="ascii"))
         except (OSError, ValueError):
@@ -471,10 +469,7 @@ class LocalCluster:
         _replace(self._pid_file(node.name), str(child.pid))
 
     def command_of(self, node: ManifestNode) -> list[str]:
-        """Return the command line that starts the server process of `node`.
-
-        Python's ``-P`` option keeps the working directory off ``sys.path``.
-        """
+        # Python's -P option keeps the working directory off sys.path.
         start = [sys.executable, "-P", "-m", "kvorum_server", "--name", node.name]
         start += self._identifying_arguments(node)
         if self.manifest.dns:
@@ -572,7 +567,6 @@ def _node_of(fields: dict[str, object]) -> ManifestNode:
 
 
 def _replace(path: Path, content: str) -> None:
-    """Atomically replace the file at `path` with `content` and a final newline."""
     write_durably(path, f"{content}\n".encode())
 
 

@@ -30,7 +30,7 @@ estimated from the size of the previous page.
 class EtcdStore:
     """The `Store` for etcd's API, which has no partitions. All keys count as partition 1.
 
-    `probe_key` is any key that the user may read. Reading it reveals the cluster ID.
+    `probe_key` is any key that the user may read. `connect` reads it to get the cluster ID.
     """
 
     def __init__(self, side: Side, probe_key: bytes) -> None:

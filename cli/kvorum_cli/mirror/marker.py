@@ -8,8 +8,8 @@ txns that check the marker's value and replace it. This has three effects:
 - If a copied key changes and the marker does not change in the same revision, another client
   changed the key. Such a change is a conflict.
 
-A value that is too large for a txn is an exception. The mirror records its key in the marker first,
-and then writes the value with a plain put.
+A value that is too large for a txn is an exception. The mirror first records the value's key in the
+marker, and then writes the value with a plain put.
 
 The mirror watches the destination to detect conflicts. That watch lags behind the writes, so the
 marker also stores the last revision that was checked. After a restart, the mirror checks the keys
@@ -56,7 +56,6 @@ class Marker(NamedTuple):
 
     @classmethod
     def decode(cls, entry: KeyState | None) -> "Marker":
-        """Parse `entry`. Return the default marker if it is None or invalid."""
         if entry is None:
             return cls()
         try:
@@ -173,7 +172,6 @@ class Markers:
             self._advance(partition, revision)
 
     def covers(self, entry: KeyState) -> bool:
-        """Return whether the change `entry` is known not to be a conflict."""
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
     async def check_claim(self) -> None:

@@ -11,7 +11,7 @@ Revisions: TypeAlias = dict[int, int]
 """A revision for each partition. Partitions start at 1, and an etcd cluster has only that one."""
 
 PROGRESS_SECONDS = 0.5
-"""How often a watch asks the server up to which revision it has sent all events."""
+"""How often a watch asks the server for a progress notification."""
 
 
 class KeyState(NamedTuple):

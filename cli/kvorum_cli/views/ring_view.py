@@ -1,6 +1,6 @@
 """The data that ``kvorum ring`` displays as a table, JSON or SVG: which nodes store each partition.
 
-The list of partitions comes from the node with the most recent cluster metadata. The leaders come
+The list of partitions comes from the node with the most recent catalog. The leaders come
 from the status that the nodes report for each group. Nodes are sorted by name.
 """
 
@@ -36,7 +36,7 @@ class PartitionView:
 class NodeShare:
     """The number of partitions that one node stores and leads.
 
-    `keys` is the fraction of all keys that it holds, assuming that keys are spread evenly.
+    `keys` is the fraction of all keys that the node holds, assuming that keys are spread evenly.
     """
 
     name: str

@@ -44,7 +44,7 @@ _STYLES = {
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """A node's status, or the reason (`problem`) why it is unavailable."""
+    """A node's status, or the reason (`problem`) why the status is missing."""
 
     name: str
     address: str
@@ -55,7 +55,6 @@ class NodeView:
 
     @property
     def state(self) -> str:
-        """The node's health as shown in the status table, such as "no leader" or "catching up"."""
         if self.status is None:
             return self.problem or "unreachable"
         if self.status.alarms:

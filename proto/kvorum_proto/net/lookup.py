@@ -47,8 +47,7 @@ def import_dependencies() -> None:
 
 
 async def look_up(name: DnsName) -> Answer:
-    """Return an `Answer` with the addresses of `name`, or with an error message if the lookup
-    failed.
+    """Resolve `name`. A failure is returned, not raised.
 
     If `name.server` is set, query that DNS server. Otherwise use the system's DNS servers and
     search domains. If the system's servers do not know a host name, fall back to ``getaddrinfo``,

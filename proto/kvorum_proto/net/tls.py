@@ -153,8 +153,8 @@ class Tls:
     def server(self) -> ssl.SSLContext:
         """Return the `SSLContext` for accepting TLS connections.
 
-        It verifies a client certificate if there is one. The listener decides whether one is
-        required, so that it can send a readable error.
+        The context verifies a client certificate but does not require one, so that the node can
+        reject a client without a certificate with a readable error.
         """
         self._reload_if_changed()
         assert self._loaded.server is not None, "a node has a certificate"
@@ -181,10 +181,9 @@ class Tls:
 
 
 class _ServerObject(ssl.SSLObject):
-    """A server-side ``SSLObject`` that delays the error for a rejected client certificate, so that
-    the TLS alert is sent to the client first.
+    """A server-side ``SSLObject`` that delays the error for a rejected client certificate.
 
-    Without the delay, the event loop would close the connection before sending the alert.
+    Without the delay, the event loop would close the connection before sending the TLS alert.
     """
 
     _verification_error: ssl.SSLCertVerificationError | None = None
