@@ -110,9 +110,6 @@ class Voter:
         core.send_after_sync(source, self.elections.vote(core.log, core.term))
 
     def should_ignore(self, request: VoteRequest) -> bool:
-        """Return whether to ignore `request`, because this replica's current leader is still
-        active.
-        """
         # The leader itself requests the election for a leadership transfer, so an active leader is
         # not a reason to ignore that election.
         return (
@@ -163,9 +160,9 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _should_restart_pre_vote(self, request: PreVoteRequest) -> bool:
-        """Return whether to restart this replica's pre-vote after rejecting `request`."""
-        # Restart if both candidates have lost their connections to the leader, and the other
-        # candidate's log is too far behind to win.
+        """Return whether this replica's pre-vote and the rejected `request` both follow a lost
+        connection to the leader, and the other candidate's log is too far behind to win.
+        """
         state = self.core.state
         return (
             isinstance(state, Candidate)

@@ -207,9 +207,7 @@ class Leader:
     def propose(
         self, kind: EntryKind, stamp: int, level: int, payload: bytes
     ) -> Entry | ProposeRejection:
-        """Append an entry to the leader's log and return it. Return a ProposeRejection instead
-        during a leader transfer or a rebuild of the state machine, or if the log is full.
-        """
+        """See ``ConsensusCore.propose``."""
         if self.transferee is not None or self.core.rebuilding:
             return ProposeRejection.TRANSFERRING
         config = self.core.config
@@ -222,9 +220,7 @@ class Leader:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRejection:
-        """Append a log entry that changes the group's membership to `configuration`. Reject the
-        change if the membership cannot be changed now.
-        """
+        """See ``ConsensusCore.reconfigure``."""
         core = self.core
         if self.transferee is not None or core.rebuilding:
             return ProposeRejection.TRANSFERRING
@@ -386,7 +382,7 @@ class Leader:
         requests: dict[tuple[int, int], AppendRequest],
     ) -> None:
         """Send appends to `replica` until no entries are left or too many are in flight. `requests`
-        caches them by index range for other followers.
+        caches the appends by index range for other followers.
         """
         core = self.core
         log = core.log
@@ -434,9 +430,7 @@ class Leader:
                     yield replica, min(commit, progress.matched)
 
     def _send_commit(self, replica: ReplicaId, commit: int) -> None:
-        """Send the commit index `commit` to the follower `replica`. If the message is lost, the
-        next heartbeat carries the index again.
-        """
+        """Send `commit` only once, because the next heartbeat repeats the index."""
         self.followers[replica].sent_commit = commit
         self.core.send(replica, Committed(self.core.term, commit))
 
@@ -496,7 +490,7 @@ class Leader:
         core = self.core
         progress.sent_at = response.sent_at
         # Entries may have been withheld from a full disk. Check again, because the follower may
-        # have space now, or a quorum may need it.
+        # have space now, or may be needed for a quorum.
         self._replication_due |= progress.disk_full
         progress.disk_full = response.disk_full
         progress.watched = response.watched

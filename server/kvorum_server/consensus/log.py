@@ -95,14 +95,10 @@ class Log:
 
     @property
     def first_index(self) -> int:
-        """The index of the first entry that is not compacted, or ``last_index + 1`` if the log is
-        empty.
-        """
         return self.start_index + 1
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry, ``start_index`` when there is none."""
         return self.start_index + len(self._entries)
 
     @property
@@ -130,7 +126,7 @@ class Log:
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
-        """Return the index, term, timestamp and group membership of the last compacted entry."""
+        """Describe the last compacted entry."""
         return SnapshotMeta(
             self.start_index, self.start_term, self.start_stamp, self._configurations[0][1]
         )

@@ -176,7 +176,7 @@ class LogRecovery(Candidate):
         core.commit_to(max(core.commit, min(response.commit, matched)))
         core.elapsed = 0
         if (log.last_term, log.last_index) >= self._end:
-            # This vote to itself is delivered only after the fetched entries are synced to disk.
+            # This replica receives its own vote only after the fetched entries are durable.
             # `step` then calls `_lead`.
             core.send_after_sync(core.replica, core.elections.vote(log, core.term))
         else:

@@ -136,9 +136,7 @@ class Progress:
         self.next_index = next_index
 
     def become_snapshot(self) -> None:
-        """Switch to the SNAPSHOT state, in which the core sends only append requests without
-        entries.
-        """
+        """Stop sending entries. The leader still sends empty append requests."""
         assert self.state is not ProgressState.SNAPSHOT, "one snapshot at a time"
         self._become(ProgressState.SNAPSHOT)
 

@@ -17,7 +17,6 @@ class Raft:
     __slots__ = ()
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """Return ``term + 1``. Any replica may campaign in any term."""
         return term + 1
 
     def commit_to_send(self, commit: int) -> int:

@@ -50,8 +50,8 @@ class ReadRounds:
     _acknowledged: set[ReplicaId] = field(default_factory=set)
 
     def queue(self, token: int) -> None:
-        """Queue the read identified by `token` for the next round of heartbeats. A round that is
-        already in flight started before the read arrived, so it cannot confirm leadership for it.
+        """Queue the read identified by `token` for the next round. The round in flight started
+        before this read arrived, and so proves nothing for this read.
         """
         self._waiting.append(token)
 
@@ -88,9 +88,8 @@ class ReadRounds:
         return self.round
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
-        # Round ids are never reused: an id holds the number of times that the node has started, and
-        # a counter that only increases while the process runs. A delayed response from an earlier
-        # term or process therefore never matches (etcd issue 20418 and related issues).
+        # Round ids are never reused (see `boot` and `counter`), so a delayed response from an
+        # earlier term or process never matches (etcd issue 20418 and related issues).
         if self.round is not NO_ROUND and round == self.round:
             self._acknowledged.add(replica)
 

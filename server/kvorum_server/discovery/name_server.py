@@ -105,11 +105,7 @@ class NameServer:
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))
 
     def _or_none(self, answer: Callable[[], bytes]) -> bytes | None:
-        """Return ``answer()``. If it raises, count the query as malformed and return None.
-
-        Every exception is caught, so that no datagram can stop the node. Tests check that only
-        MalformedQuery occurs.
-        """
+        """Return ``answer()``, or None if it raises. Tests allow only MalformedQuery."""
         try:
             response = answer()
         except Exception:  # noqa: BLE001 - untrusted input must not stop the node
@@ -144,7 +140,6 @@ class TcpConnection(asyncio.Protocol):
         self._idle_timer: asyncio.TimerHandle
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start the idle timer. Close the connection if the server has too many."""
         self._transport = cast(asyncio.Transport, transport)
         self._idle_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
         peer = transport.get_extra_info("peername")  # None if already disconnected

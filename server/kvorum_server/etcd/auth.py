@@ -242,7 +242,7 @@ class AuthService:
         accounts = await _read_accounts(context)
         if not request.name:
             raise EtcdError(ROLE_EMPTY)
-        if request.name == ROOT:  # it may exist already, because granting it creates it
+        if request.name == ROOT:  # `_grant_role` may have created this role already
             await self._ensure_root_role(context, accounts)
         elif any(role.name == request.name for role in accounts.roles):
             raise EtcdError(ROLE_EXISTS)
@@ -251,7 +251,7 @@ class AuthService:
         return etcd.AuthRoleAddResponse(header=context.header())
 
     async def _ensure_root_role(self, context: Context, accounts: wire.UsersResult) -> None:
-        """Create the role ``root`` with all permissions, unless it already has any permission."""
+        """Create the role ``root`` with all permissions, unless that role already has some."""
         role = next((role for role in accounts.roles if role.name == ROOT), None)
         if role is None:
             await self._change(context, wire.Submission(add_role=wire.AddRole(name=ROOT)))

@@ -86,7 +86,7 @@ class Context:
     def client(self) -> NodeClient:
         """The user's client, for administration.
 
-        A method that ``is_stepped`` must not use it. Such a method runs outside
+        A method that ``is_stepped`` must not use this client. Such a method runs outside
         ``Backend.embedded``, which keeps the client open and sets the origin of its requests.
         """
         return self.backend.client()

@@ -25,7 +25,7 @@ TYPES_OF_ACCESS: Final = {access: kind for kind, access in ACCESS_OF_TYPES.items
 
 
 def grant_of(permission: etcd.Permission, keyspace: Keyspace) -> wire.Grant:
-    """Return the grant that is equivalent to `permission`. Raise EtcdError if it is invalid."""
+    """Return the equivalent grant. Raise EtcdError if `permission` is invalid."""
     key, end = permission.key, permission.range_end
     is_empty_range = end not in (b"", TO_THE_END) and end <= key
     if not key or is_empty_range:

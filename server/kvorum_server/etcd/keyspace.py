@@ -150,7 +150,7 @@ class Keyspace:
     @property
     def may_be_rolled_back(self) -> bool:
         """Whether this node is a follower that has not learned the leader's revision since the node
-        started. :attr:`revision` may then be lower than one that it reported before the restart.
+        started. :attr:`revision` may then be lower than a revision reported before the restart.
         Without contact with a leader, this is False, so that serializable reads still work.
         """
         replica = self._manager.replicas.get(self.group)

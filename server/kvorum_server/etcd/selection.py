@@ -150,9 +150,7 @@ class RangeSelection:
             self._response.more = True
 
     def finish(self) -> None:
-        """Complete the response after the last page: sort the keys if necessary, and apply the
-        limit.
-        """
+        """Complete the response after the last page."""
         if not self._sort_field:
             return
         self._sort_and_cut()
