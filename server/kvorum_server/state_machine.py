@@ -36,7 +36,7 @@ CATALOG_COMMANDS = frozenset(
     for field in Submission.DESCRIPTOR.oneofs_by_name["command"].fields
     if 30 <= field.number < 100
 )
-"""The commands that only the catalog accepts. They have the field numbers 30 to 99."""
+"""The commands that only the catalog accepts."""
 
 SEQUENTIAL_DIGITS = 16
 """Number of digits that a sequential put appends to the key."""
@@ -72,7 +72,7 @@ class MachineStatus:
     transactions: int
     """Number of transactions that hold locks and whose outcome this group does not know yet."""
     oldest_transaction_since: int | None
-    """The log time at which the oldest of them acquired its locks, or None."""
+    """The log time at which the oldest of ``transactions`` acquired its locks, or None."""
 
     def __init__(
         self,
@@ -160,7 +160,8 @@ class StateMachine(Protocol):
 
     unfinished: Sequence[Submission]
     """The deletes that remain of the last applied entry (see ``kv/commands/sweep.py``). Until
-    ``continue_entry`` has run them all, the state must not be read.
+    ``continue_entry`` has run them all, the state must not be read, because it shows only part of
+    an atomic delete.
     """
 
     effort: int

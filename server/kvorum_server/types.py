@@ -156,7 +156,6 @@ class Configuration:
         return iter(sorted(self.all_voters() | frozenset(self.learners)))
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the node that hosts `replica`, or None if it is not a member."""
         return self._identities.get(replica)
 
     def replica_of(self, identity: NodeId) -> ReplicaId | None:
@@ -638,7 +637,7 @@ class Envelope:
 
 class OperatorLog(Protocol):
     def info(self, event: str, /, **details: str | int | float) -> object:
-        """Log an informational event that requires no operator action."""
+        """Log an event that requires no operator action."""
         ...
 
     def warning(self, event: str, /, **details: str | int | float) -> object:
@@ -654,7 +653,7 @@ class LogRead:
     """A request for the compacted entries from `first` to at most `last`.
 
     Once ``is_complete``, ``entries`` has as many of them as one segment of the write-ahead log
-    holds. It is empty if they are unavailable.
+    holds. The list is empty if they are unavailable.
     """
 
     def __init__(self, group: GroupId, replica: ReplicaId, first: int, last: int) -> None:

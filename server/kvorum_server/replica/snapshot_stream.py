@@ -79,7 +79,6 @@ class SnapshotSender:
 
     @property
     def finished(self) -> bool:
-        """Whether all chunks were sent and acknowledged."""
         return self._rows is None and not self._unacknowledged
 
     @property
@@ -99,7 +98,6 @@ class SnapshotSender:
         return self._rows is not None and len(self._unacknowledged) < self._config.snapshot_window
 
     def next_chunk(self, term: int) -> SnapshotChunk:
-        """Return the next chunk to send. Call only if ``can_produce`` is true."""
         assert self.can_produce
         if self._resend_from is not None:
             return self._resend(self._resend_from)

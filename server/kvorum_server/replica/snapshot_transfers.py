@@ -84,7 +84,7 @@ class SnapshotTransfers:
 
     def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
         """Schedule a snapshot for `target`, which has lost its state and repeats the request
-        `wanted` until it is rebuilt. Do nothing if it is already receiving one.
+        `wanted` until it is rebuilt. Do nothing if `target` is already receiving one.
         """
         replica = self._replica
         configuration = replica.consensus.configuration
@@ -298,7 +298,6 @@ class SnapshotTransfers:
 
     @property
     def in_progress(self) -> bool:
-        """Whether a snapshot or compacted entries are in transfer, or abandoned rows remain."""
         return bool(
             self._senders
             or self._wanted

@@ -162,7 +162,6 @@ class StateCheck:
         self._own_ticks = 0
         """The ticks since this replica finished its hash."""
         self._hash_ticks = 0
-        """Ticks spent on computing the hash."""
         self._entry = (0, 0)
         """The index and log time of the entry that started the latest check."""
         self._hashes: dict[ReplicaId, int] = {}
@@ -299,7 +298,7 @@ class StateCheck:
         self._wanted = True
 
     def receive(self, source: ReplicaId, message: StateHash, outbox: Outbox) -> None:
-        """Record the hash of `source`, unless it is of an earlier check."""
+        """Record the hash of `source`, unless `message` belongs to an earlier check."""
         if not self._replica.is_leader or message.index < self._hashes_index:
             return
         if message.index > self._hashes_index:

@@ -34,11 +34,9 @@ class LogTimings:
         self._committed: deque[tuple[int, float]] = deque()
 
     def durable(self, index: int, moment: float) -> None:
-        """Record that the log is durable on the leader up to `index`."""
         self._durable.append((index, moment))
 
     def committed(self, index: int, moment: float) -> None:
-        """Record that the log is committed up to `index`."""
         self._committed.append((index, moment))
 
     def of(self, index: int) -> tuple[float, float]:

@@ -140,7 +140,6 @@ def status_of(error: Error) -> Status:
 
 
 def requirement_of(method: str) -> Capability | NoLogin | Unlisted | None:
-    """Return the access that a caller needs for `method`, an RPC method name or an HTTP path."""
     if method in REQUIREMENTS:
         return REQUIREMENTS[method]
     service = method.rpartition("/")[0]

@@ -70,7 +70,6 @@ class Connection:
         _drop(self._unauthenticated.start_http1(self._entry))
 
     def reached(self, transport: asyncio.Transport) -> None:
-        """Record that the connection is established, including the TLS handshake if any."""
         self.caller = dataclasses.replace(
             self.caller,
             is_encrypted=transport.get_extra_info("cipher") is not None,

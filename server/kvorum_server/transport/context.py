@@ -19,18 +19,14 @@ class Transport(Protocol):
         """Return the next frame, or any object other than bytes once the peer has finished."""
         ...
 
-    def write(self, frame: bytes, /) -> Awaitable[None]:
-        """Send `frame`."""
-        ...
+    def write(self, frame: bytes, /) -> Awaitable[None]: ...
 
 
 class ServicerContext(Transport, Protocol):
     """A handler's interface to its call, such as a ``TaskCall`` (gRPC) or a ``FramedCall``."""
 
     @property
-    def caller(self) -> RemoteCaller:
-        """The network address and credentials of the client that made this call."""
-        ...
+    def caller(self) -> RemoteCaller: ...
 
     async def abort(self, code: Status, details: str, /) -> NoReturn:
         """End the call with a status code and a one-line message."""

@@ -145,7 +145,7 @@ class Listener:
             connection.close_if_revoked()
 
     def keep(self, end: End) -> None:
-        """Make :meth:`close` close `end`, unless it closes earlier."""
+        """Make :meth:`close` close `end`, unless `end` is lost earlier."""
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))
 

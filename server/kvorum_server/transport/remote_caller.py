@@ -12,7 +12,7 @@ NO_NAMES = Names()
 @dataclass(frozen=True, slots=True)
 class RemoteCaller:
     address: str
-    """The client's network address, as ``host:port``."""
+    """In the form ``host:port``."""
     is_encrypted: bool = False
     names: Names = NO_NAMES
     """The names in the caller's certificate."""

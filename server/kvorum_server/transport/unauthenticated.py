@@ -143,8 +143,7 @@ class UnauthenticatedConnections:
     def can_admit(self, connection: UnauthenticatedConnection) -> bool:
         """Return whether the node has capacity to keep `connection` as an authenticated connection.
 
-        Authenticated connections are never closed to make space for new ones. They may therefore
-        use only part of the node's file descriptors, so that new connections can still be accepted.
+        Such connections are never evicted, so they may use only ``_client_files_max`` descriptors.
         """
         return self._authenticated_files + connection.files <= self._client_files_max
 

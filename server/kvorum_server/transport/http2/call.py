@@ -41,7 +41,7 @@ PLAIN: Final = 3
 
 
 class CallHandler(Protocol):
-    """The callbacks that serve one call. None is invoked after it has ended."""
+    """The callbacks that serve one call. They are not invoked after the call has ended."""
 
     def received(self, message: bytes) -> None:
         """Handle one complete request message."""
@@ -103,7 +103,7 @@ class Call:
         self.is_rejected = False
         """Whether authorization has failed, so that the handler discards the request message."""
         self.kind = UNARY
-        """How the request is delivered: UNARY, UNARY_OPEN, STREAMING or PLAIN."""
+        """UNARY, UNARY_OPEN, STREAMING or PLAIN."""
         self.deadline = NEVER
         """The monotonic time at which the client's ``grpc-timeout`` expires."""
         self.encoding = b""
@@ -276,7 +276,7 @@ class Call:
                 self.evict()
 
     def pin(self, size: int) -> None:
-        """Add `size`, which may be negative, to ``pinned_bytes``."""
+        """Count `size` more bytes against the ``RequestBudget``, or fewer if `size` is negative."""
         self.pinned_bytes += size
         self.account()
 

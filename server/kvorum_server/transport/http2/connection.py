@@ -34,7 +34,8 @@ from kvorum_server.transport.http2.outbox import PROGRESS_BYTES_MIN, Outbox
 from kvorum_server.transport.status import Status
 
 Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
-"""Attaches a handler to a new call, given its headers, or rejects it. May raise BadRequest."""
+"""Attaches a handler to a new call, given its headers, or rejects the call. May raise BadRequest.
+"""
 
 TICK_SECONDS: Final = 0.25
 STALL_TICKS: Final = 4

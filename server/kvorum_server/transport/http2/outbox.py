@@ -162,7 +162,8 @@ class Outbox:
     def is_sent(self, stream_id: int) -> bool:
         """Return whether the whole response of the finished call on `stream_id` has been sent.
 
-        The caller must first fetch all pending output with the HTTP/2 library's ``data_to_send``.
+        The caller must first fetch all pending output with the HTTP/2 library's ``data_to_send``,
+        because this method does not see queued headers or trailers.
         """
         # Even after the last byte of the body, the engine needs an open window to send trailers.
         is_open = self._engine.remote_window_size > 0 and not self._is_window_closed(stream_id)

@@ -32,7 +32,8 @@ def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Convert the `headers` of an HTTP/2 request to an HTTP/1.0 request line and headers. The
     result omits ``Content-Length``.
 
-    The headers must not contain line breaks. The HTTP/2 parser already rejects such headers.
+    The headers must not contain line breaks, which would inject further headers. The HTTP/2 parser
+    already rejects such headers.
     """
     fields = list(headers)
     named = dict(fields)
@@ -119,7 +120,6 @@ class PlainCall(asyncio.Transport):
         self._is_paused = False
 
     def start(self, protocol: asyncio.Protocol, request: bytes) -> None:
-        """Pass `request` to the HTTP/1.1 server's `protocol`, with this object as its transport."""
         self._protocol = protocol
         protocol.connection_made(self)
         if not self._is_closing:
@@ -128,7 +128,8 @@ class PlainCall(asyncio.Transport):
     def leave_queue(self) -> None:
         """Let a queued request start, because this one, such as a watch, may run for a long time.
 
-        The caller must enforce its own limit on the number of such requests.
+        The caller must enforce its own limit on the number of such requests, because
+        ``RUNNING_MAX`` no longer counts them.
         """
         self._has_flow_control = True
         self._queue.remove(self)
@@ -148,7 +149,6 @@ class PlainCall(asyncio.Transport):
         """Not called for a request that is delivered as one message."""
 
     def writable(self) -> None:
-        """Let the HTTP/1.1 server resume writing its response."""
         if self._is_paused and self._protocol is not None:
             self._is_paused = False
             self._protocol.resume_writing()
@@ -205,7 +205,6 @@ class PlainCall(asyncio.Transport):
             loop.call_soon(self._queue.remove, self)
 
     def is_closing(self) -> bool:
-        """Return whether the response has ended."""
         return self._is_closing
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:

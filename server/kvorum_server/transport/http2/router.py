@@ -107,7 +107,6 @@ class Router:
         self._authorize = authorize
         self._open_plain = open_plain
         self._authorizations: dict[CallKey, Authorization] = {}
-        """A cache of successful authorization checks."""
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:
@@ -119,7 +118,6 @@ class Router:
         self._authorizations.clear()
 
     def route(self, call: Call, fields: HeaderFields) -> None:
-        """Authorize a new call and attach the handler for its path, or reject the call."""
         headers = dict(fields)
         path = headers.get(b":path", b"")
         content_type = headers.get(b"content-type", b"")

@@ -51,7 +51,7 @@ class Pending:
 
 
 class Stepper:
-    """Runs the coroutine `work`. `failed` receives any exception that it raises."""
+    """Runs the coroutine `work`. `failed` receives any exception that `work` raises."""
 
     def __init__(
         self, work: Coroutine[Any, None, None], failed: Callable[[Exception], None]
