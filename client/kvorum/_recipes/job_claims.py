@@ -132,8 +132,11 @@ class Claims:
 
     async def _take_in_turn(self, timer: TakeTimer) -> Taken | None:
         """Register as a consumer, and wait for a job. Return None if the lease is lost first."""
-        contender = await contend(self._client.leases, self._keys.consumer, ttl_ms=self._ttl_ms)
-        timer.expects_job = partial(self._expects_job, contender)
+        leases = self._client.leases
+        started_at = leases.now()
+        contender = await contend(leases, self._keys.consumer, ttl_ms=self._ttl_ms)
+        round_trip = leases.now() - started_at
+        timer.expects_job = partial(self._expects_job, contender, started_at, round_trip)
 
         async def wait() -> Taken | None:
             timer.resume()
@@ -251,13 +254,17 @@ class Claims:
         txn.success.add().delete.key = keys.held + job
         return caller.send_and_forget(caller.route(table, keys.job), command, TXN)
 
-    async def _expects_job(self, contender: Contender) -> bool:
+    async def _expects_job(
+        self, contender: Contender, waiting_since: float, round_trip: float
+    ) -> bool:
         """Return whether a job is free for `contender`, or may be about to enter the line."""
         client = self._client
         keys = self._keys
-        seconds = FIRST_READ_SHARE * client.caller.seconds(None)
+        # The reads must fail quickly in an outage, but succeed on a slow link.
+        timeout = client.caller.seconds(None)
+        seconds = min(FIRST_READ_SHARE * timeout + 2 * round_trip, timeout)
         # Check this before the reads, because a job that is moved after them would be missed.
-        is_moving = Schedule.of(client, keys).may_have_due_jobs
+        is_moving = Schedule.of(client, keys).may_have_due_jobs(waiting_since)
         # This range is above all job ids, so it has no keys. A transaction that is adding a job
         # locks it, and the read then fails with `Locked`.
         query = Query()

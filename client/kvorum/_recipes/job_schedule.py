@@ -76,10 +76,11 @@ class Schedule:
         """Make the next take check for due jobs, because this client has delayed a job."""
         self._checked_at = -math.inf
 
-    @property
-    def may_have_due_jobs(self) -> bool:
-        """Whether the latest check may have left jobs that are due by now."""
-        return self._due_at <= self._now()
+    def may_have_due_jobs(self, waiting_since: float) -> bool:
+        """Return whether a take that has waited since `waiting_since` may be missing a due job."""
+        # Ignore later checks, or other takes could keep this one from timing out.
+        is_checking = _is_running(self._check) and self._started_at <= waiting_since
+        return is_checking or self._due_at <= self._now()
 
     def _now(self) -> float:
         return self._client.leases.now()

@@ -169,13 +169,17 @@ def test_cancelled_claim_does_not_count_a_delivery(is_registered):
     run_client(program, partitions=1)
 
 
-def test_delayed_job_arrives_over_a_slow_link():
+@pytest.mark.parametrize("delay_ms", [70, 120])
+def test_delayed_job_arrives_over_a_slow_link(delay_ms):
     async def program(process):
         async with process.client(timeout=1) as kv:
             await kv.queue("q").put("job", delay=1)
             assert await consume(kv.queue("q"), timeout=10) == b"job"
+            await kv.queue("q").put("due", delay=1)
+            await asyncio.sleep(3)
+            assert await consume(kv.queue("q"), timeout=0) == b"due"
 
-    run_processes(program, delay_min=70 * MILLISECOND)
+    run_processes(program, delay_min=delay_ms * MILLISECOND)
 
 
 def test_attempt_that_finds_its_work_done_finishes_the_job_of_a_failed_attempt():
