@@ -13,6 +13,10 @@ class Completion:
 
     keys: tuple[bytes, ...]
     """The job's keys, which a transaction deletes in this order."""
+    needs_commit: bool = False
+    """Whether every error of a transaction returns the job. This requires the queue's retry
+    options, because without them a job that always fails would block its queue.
+    """
     transactions: int = 0
     """How many have committed or may commit. Unless this is 0, the exit of the job's `with` block
     does not delete the job.
@@ -20,8 +24,7 @@ class Completion:
     is_committed: bool = False
     failure: BaseException | None = None
     """The error of the latest transaction, if the job must run again even though the application
-    catches that error (see `_needs_redelivery` in `_transactions.transactions`). The exit of the
-    job's `with` block then returns the job to the queue.
+    catches that error. The exit of the job's `with` block then returns the job to the queue.
     """
 
 

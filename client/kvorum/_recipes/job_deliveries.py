@@ -99,6 +99,7 @@ class Deliveries:
                     break
                 await self._give_up(taken)
         if policy.is_set:
+            taken.completion.needs_commit = True
             kept_lease = taken.contender.kept_lease
             # Closing the client during the delivery is an interruption, not a failure of the job.
             kept_lease.before_close = partial(

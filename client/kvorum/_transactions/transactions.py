@@ -157,6 +157,8 @@ class Transaction:
         """The reads and writes by group. Empty until the commit starts."""
         self._is_repeated = is_repeated
         """Whether the caller reruns the transaction after a conflict."""
+        self._may_be_stale = False
+        """Whether the reads that preceded an error have failed their validation."""
         self._is_entered = False
         self._warning: weakref.finalize[[], Transaction] | None = None
         self._is_over = False
@@ -488,9 +490,11 @@ class Transaction:
         """Delete a job when the transaction commits, so that the writes happen once per job.
 
         This implies `holding=job`. After the commit, leaving the job's block has no effect. After
-        `UnknownOutcome`, the job is delivered again only if the transaction did not commit. After
-        an error such as `Conflict`, the job returns to the queue even if its block catches the
-        error.
+        `UnknownOutcome`, the job is delivered again only if the transaction did not commit.
+
+        Call this first in the transaction. If the queue has `retry_delay` or `deliveries_max`, any
+        later failure of the transaction returns the job, even if the job's block catches the error.
+        Without these options, only transient failures such as `Conflict` do.
 
         Args:
             job: A `Job` of the same client. Its block must enclose the commit.
@@ -502,8 +506,8 @@ class Transaction:
 
             await kv.queue("payments").put("30")
             async with kv.queue("payments").take() as job, kv.transaction() as t:
-                t.increment("revenue", by=int(job.value))
                 t.finish(job)
+                t.increment("revenue", by=int(job.value))
         """
         self._check_open()
         original: object = asynchronous(job)
@@ -585,7 +589,8 @@ class Transaction:
             completion.transactions -= 1
             self._returned.append(completion)
         for completion in self._returned:
-            completion.failure = error if _needs_redelivery(error) else None
+            must_return = completion.needs_commit or self._may_be_stale or _needs_redelivery(error)
+            completion.failure = error if must_return else None
 
     async def _conclude(self) -> None:
         """End a transaction whose block has raised no exception."""
@@ -632,6 +637,7 @@ class Transaction:
         except KvorumError as failure:
             if self._retries is not None:
                 raise failure from error
+            self._may_be_stale = True
             were = "were" if isinstance(failure, Conflict) else "may have been"
             with suppress(AttributeError):  # a frozen dataclass accepts no notes
                 error.add_note(
@@ -744,7 +750,7 @@ class Transaction:
 
 
 def _needs_redelivery(error: BaseException) -> bool:
-    """Return whether a job must run again even if its block catches its transaction's `error`.
+    """Return whether a transaction's caught `error` returns a job even without retry options.
 
     An application that catches its own error or one in `_ABOUT_THE_DATA` has handled the job.
     """

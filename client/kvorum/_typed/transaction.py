@@ -156,8 +156,8 @@ class TypedTransaction(Generic[T]):
 
             await kv.queue("builds").put("main")
             async with kv.queue("builds").take() as job, kv.typed(JSON).transaction() as t:
-                t.put("build", {"passed": True})
                 t.finish(job)
+                t.put("build", {"passed": True})
         """
         self._transaction.finish(job)
 

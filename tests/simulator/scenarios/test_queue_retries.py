@@ -14,6 +14,7 @@ from kvorum import (
     InvalidRequest,
     LeaseLost,
     Locked,
+    OutOfBounds,
     QueueCounts,
 )
 from kvorum._core.results import DECIDED, PREPARED
@@ -371,6 +372,35 @@ def test_caught_conflict_of_the_finishing_transaction_returns_the_job(options):
                     await t.get("balance")
                     await kv.put("balance", "changed")
         assert await states(queue) == [(b"job", "delayed" if options else "waiting", 1)]
+
+    run_client(program)
+
+
+@pytest.mark.parametrize("error", [ConnectionError, OutOfBounds])
+def test_caught_error_deletes_the_job_only_without_options_and_with_valid_reads(error):
+    async def jobs_left(kv, queue, *, is_stale=False, is_finished_again=False):
+        await queue.put("job")
+        async with queue.take() as job:
+            with suppress(error, Conflict):
+                async with kv.transaction() as t:
+                    t.finish(job)
+                    await t.get("balance")
+                    if is_stale:
+                        await kv.put("balance", "changed")
+                    t.increment("stock", maximum=0)
+                    if error is ConnectionError:
+                        raise error
+            if is_finished_again:
+                async with kv.transaction() as t:
+                    t.finish(job)
+        return [job.state async for job in queue.jobs()]
+
+    async def program(kv):
+        assert await jobs_left(kv, kv.queue("a")) == []
+        assert await jobs_left(kv, kv.queue("b"), is_stale=True) == ["waiting"]
+        assert await jobs_left(kv, kv.queue("c", retry_delay=1)) == ["delayed"]
+        assert await jobs_left(kv, kv.queue("d", deliveries_max=1)) == ["failed"]
+        assert await jobs_left(kv, kv.queue("e", deliveries_max=1), is_finished_again=True) == []
 
     run_client(program)
 
