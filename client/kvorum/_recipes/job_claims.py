@@ -136,7 +136,7 @@ class Claims:
         started_at = leases.now()
         contender = await contend(leases, self._keys.consumer, ttl_ms=self._ttl_ms)
         round_trip = leases.now() - started_at
-        timer.expects_job = partial(self._expects_job, contender, started_at, round_trip)
+        timer.expects_job = partial(self._expects_job, contender, timer, started_at, round_trip)
 
         async def wait() -> Taken | None:
             timer.resume()
@@ -197,9 +197,9 @@ class Claims:
                 self._keys_read = max(self._keys_read, keys_read + keys_read // 2)
             else:
                 # Sleep until the consumer that is `WATCHERS` positions ahead has stopped waiting.
-                await until_deleted(
-                    self._client, ahead[-WATCHERS], ahead[-WATCHERS], lines.revision
-                )
+                key = ahead[-WATCHERS]
+                async with timer.sleeping():
+                    await until_deleted(self._client, key, key, lines.revision)
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
         """Replace the key of `contender` with a claim on `job`.
@@ -255,7 +255,7 @@ class Claims:
         return caller.send_and_forget(caller.route(table, keys.job), command, TXN)
 
     async def _expects_job(
-        self, contender: Contender, waiting_since: float, round_trip: float
+        self, contender: Contender, timer: TakeTimer, waiting_since: float, round_trip: float
     ) -> bool:
         """Return whether a job is free for `contender`, or may be about to enter the line."""
         client = self._client
@@ -274,12 +274,15 @@ class Claims:
             await client.caller.query(route, query, _RANGE_UNLESS_LOCKED, seconds)
         except Locked:
             return True
+        keys_read = self._keys_read
         lines = await read_state(
-            client, keys.lines, limit=self._keys_read, timeout=seconds, ignores_locks=True
+            client, keys.lines, limit=keys_read, timeout=seconds, ignores_locks=True
         )
-        jobs, ahead = match(lines, contender.key)
-        # A consumer behind the first `WATCHERS` may be sleeping in `_wait`, and not see the job.
-        return is_moving or (bool(jobs) and len(ahead) < WATCHERS)
+        jobs, _ahead = match(lines, contender.key)
+        if jobs or len(lines) >= keys_read:  # a job may also be beyond the keys read
+            timer.wake()  # a consumer behind the first `WATCHERS` does not see new jobs
+            return True
+        return is_moving
 
     def _start_claim(self, txn: wire.Txn, job: bytes) -> None:
         """Make `txn` require that `job` is free, count the delivery and read the payload."""

@@ -25,6 +25,7 @@ class TakeTimer:
         self._grace_seconds = grace_seconds
         """How long the expiry may be postponed while `expects_job` returns True."""
         self._limit = asyncio.timeout(None)
+        self._sleep: asyncio.Timeout | None = None
         self._alarm: asyncio.TimerHandle | None = None
         self._expiry: asyncio.Task[None] | None = None
         self._is_paused = False
@@ -59,6 +60,23 @@ class TakeTimer:
 
     def resume(self) -> None:
         self._is_paused = False
+
+    @asynccontextmanager
+    async def sleeping(self) -> AsyncIterator[None]:
+        """Enclose a wait that `wake` ends early."""
+        sleep = self._sleep = asyncio.timeout(None)
+        try:
+            async with sleep:
+                yield
+        except TimeoutError:
+            if not sleep.expired():
+                raise
+        finally:
+            self._sleep = None
+
+    def wake(self) -> None:
+        if self._sleep is not None and not self._sleep.expired():
+            self._sleep.reschedule(asyncio.get_running_loop().time())
 
     def _ring(self) -> None:
         self._expiry = asyncio.create_task(self._expire())

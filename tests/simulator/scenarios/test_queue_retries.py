@@ -21,6 +21,8 @@ from kvorum._core.results import DECIDED, PREPARED
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.jobs import Completion
 from kvorum._kv.new_jobs import NewJob
+from kvorum._recipes.contender import contend
+from kvorum._recipes.job_claims import KEYS_READ, WATCHERS
 from kvorum._recipes.job_deliveries import JITTER_SHARE, WARNING_DELIVERIES
 from kvorum._recipes.job_repair import CHANGED_PAGE_JOBS, LISTED_PAGE_JOBS
 from kvorum._recipes.job_schedule import CHECK_SECONDS, MOVES_MAX
@@ -246,6 +248,20 @@ def test_takes_do_not_time_out_while_due_jobs_are_being_moved():
         await asyncio.sleep(2)
         takes = [consume(queue, timeout=0) for _ in values]
         assert await asyncio.gather(*takes, return_exceptions=True) == values
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("ahead", [WATCHERS, KEYS_READ - 2])
+def test_sleeping_consumer_takes_its_job_instead_of_timing_out(ahead):
+    async def program(kv):
+        queue = kv.queue("q")
+        for _ in range(ahead):  # these consumers never claim their jobs
+            await contend(kv._recipes.leases, queue._keys.consumer, ttl_ms=60_000)
+        taking = asyncio.create_task(consume(queue, timeout=1))
+        await asyncio.sleep(0.5)
+        await queue.put_many(["other"] * ahead + ["own"])
+        assert await taking == b"own"
 
     run_client(program, partitions=1)
 
