@@ -6,6 +6,7 @@ Like ``status``, it queries the nodes directly and needs no quorum.
 from __future__ import annotations
 
 import dataclasses
+import os
 from pathlib import Path
 
 import click
@@ -15,7 +16,7 @@ from kvorum import AsyncClient
 from kvorum_cli.commands.cluster import query_nodes
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, UserPath, call, settings
-from kvorum_cli.views.output import name_of, write_json, write_line, write_value
+from kvorum_cli.views.output import json_field, name_of, write_json, write_line, write_value
 from kvorum_cli.views.ring_picture import draw
 from kvorum_cli.views.ring_view import PartitionView, RingView
 from kvorum_cli.views.table import console, print_renderables, side_by_side
@@ -84,7 +85,7 @@ def _show_key(key: str) -> None:
 
     part = call(run, key)
     if settings().json:
-        write_json({"key": key, **json_partition(part)})
+        write_json({**json_field("key", os.fsencode(key)), **json_partition(part)})
         return
     leader = part.leader or "none"
     write_line(f"partition {part.group}, leader {leader}, replicas {' '.join(part.replicas)}")

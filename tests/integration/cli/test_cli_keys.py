@@ -248,3 +248,9 @@ def test_history_folds_a_prefix_delete_and_filters(kvorum, store):
     assert len(kvorum(*command).splitlines()) == len(kvorum.json(*command)["versions"]) == 12
     assert "no matching change" in kvorum(*command, "--author", "ada", code=1)
     assert "is after until" in kvorum(*command, "--until", "1", code=5)
+
+
+def test_ring_encodes_a_binary_key_in_json(kvorum):
+    result = kvorum.json("ring", "\udcff")
+    assert (result["key"], result["key_encoding"]) == ("/w==", "base64")
+    assert kvorum.json("ring", "é")["key"] == "é"
