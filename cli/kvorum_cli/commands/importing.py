@@ -247,6 +247,7 @@ class Writer:
                 await self._write(client, batch)
                 done_bytes += sum(map(_size, batch))
                 show(key_count(self.written), done_bytes, self._spool.size_bytes)
+        await self.hint.advance_to_history(client)
 
     async def _write(self, client: AsyncClient, batch: list[FileEntry]) -> None:
         # The first entry with a label determines the TTL of its lease.

@@ -233,8 +233,9 @@ async def _delete_range(
     done = await delete_atomically(client, keys, holding)
     if done is None:  # too many keys for an atomic delete
         hint.is_inexact = True
-        return await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
-    if done.revision and isinstance(hint.point, int):
+        done = await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
+        await hint.advance_to_history(client)
+    elif done.revision and isinstance(hint.point, int):
         hint.point = done.revision - 1  # so that the revert keeps the writes since `prepare`
     elif done.deleted and not done.revision:  # a transaction across partitions
         await hint.advance_to_delete(client)

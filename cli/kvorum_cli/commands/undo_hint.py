@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
-from kvorum_cli.internals import records_ttls
+from kvorum_cli.internals import readable_point, records_ttls
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import as_typed, write_note
 from kvorum_proto.times import MICROSECOND
@@ -41,11 +41,22 @@ class UndoHint:
             self.point = await client.restore_point(prefix=self.prefix)
         self.restores_ttls = records_ttls(client)
 
+    async def advance_to_history(self, client: AsyncClient) -> None:
+        """If the change was the cluster's first write, move `point` to the start of the history.
+
+        This happens if the cluster rejected the write of `restore_point`, for example over its
+        quota.
+        """
+        if isinstance(self.point, datetime):
+            with suppress(KvorumError):  # the change has succeeded, so the command must not fail
+                self.point = await readable_point(client, self.prefix, self.point)
+
     async def advance_to_delete(self, client: AsyncClient) -> None:
         """If `point` is a time, move it to just before the first delete, so that the revert keeps
         the writes since `prepare`.
         """
         self.is_inexact = True
+        await self.advance_to_history(client)
         if not isinstance(self.point, datetime):
             return
         with suppress(KvorumError):  # the delete has succeeded, so the command must not fail

@@ -5,11 +5,13 @@ archive is in ``internals.archive``, so that the other commands start without it
 """
 
 from collections.abc import Sequence
+from datetime import datetime
 
 from kvorum import AsyncClient, ClusterStatus
 from kvorum._archive.errors import ArchiveIOError, InvalidArchive
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
+from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END
 from kvorum._recipes.job_repair import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
@@ -27,11 +29,17 @@ __all__ = [
     "JobState",
     "apply_txn",
     "delete_atomically",
+    "readable_point",
     "records_ttls",
     "revision_hint",
     "status_at",
     "undo_since",
 ]
+
+
+async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
+    timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
+    return await timeline.readable_point(point)
 
 
 def records_ttls(client: AsyncClient) -> bool:

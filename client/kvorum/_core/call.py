@@ -174,7 +174,16 @@ class CommandCall(Call):
     as a lease renewal, has priority in the client and the node.
     """
 
-    __slots__ = ("batch", "encoded", "repeatable", "sequence", "session", "uncertain", "urgent")
+    __slots__ = (
+        "batch",
+        "encoded",
+        "repeatable",
+        "sequence",
+        "session",
+        "uncertain",
+        "urgent",
+        "waits_for_space",
+    )
 
     def __init__(
         self,
@@ -194,6 +203,7 @@ class CommandCall(Call):
         self.uncertain = False
         """Whether an attempt that is no longer in flight may have been applied."""
         self.urgent = False
+        self.waits_for_space = True
 
     def size(self) -> int:
         """Return the encoded size. Before the first send, it omits the session and sequence."""

@@ -505,7 +505,7 @@ class Dispatcher:
                 self.directory.redirect(route, link, error, now)
                 self._retries.add(call, error, now)
             case wire.DISK_FULL if isinstance(call, CommandCall) and not (
-                call.maybe_applied or self.waits_for_space(error)
+                call.maybe_applied or (call.waits_for_space and self.waits_for_space(error))
             ):
                 # A write that may have been applied is retried instead, to learn its outcome.
                 route.confirm(link, now)

@@ -173,6 +173,18 @@ class Timeline:
         await asyncio.sleep((max(clocks) - min(clocks) + 1) / 1e6)
         return from_microseconds(max(clocks))
 
+    async def readable_point(self, point: datetime) -> datetime:
+        """Return a time that `at` accepts for the state at `point`, a result of `restore_point`.
+
+        In a new or restored cluster, `at` accepts no time earlier than the instant before the first
+        dated write. An earlier `point` has the same state, so it is moved to that instant.
+        """
+        results = (await self.query_time(to_microseconds(point))).values()
+        start_us = _last_undated_us(results)
+        if start_us and all(result.undated_revision for result in results):
+            return from_microseconds(start_us)
+        return point
+
     async def compacted_revision(self, group: int) -> int:
         """Return the last revision of `group` whose changes are no longer listed, or 0."""
         query = Query()

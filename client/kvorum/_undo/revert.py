@@ -7,6 +7,8 @@ from contextlib import suppress
 from datetime import datetime
 from typing import BinaryIO
 
+from kvorum._core.call import CommandCall
+from kvorum._core.results import PUT
 from kvorum._errors import (
     Compacted,
     Conflict,
@@ -34,6 +36,7 @@ from kvorum._undo.selection import RevertSelection
 from kvorum._undo.snapshots import past, present
 from kvorum._undo.sources import SourceTarget, read_source
 from kvorum._undo.target import point_of, preceding, reject_unix_time
+from kvorum_proto.command_pb2 import CommandBatch
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 
 READ_KEYS_MAX = 64
@@ -60,8 +63,8 @@ class RevertMethods(KeyValue):
         The value comes from the cluster, so it does not depend on this machine's clock. If the
         prefix spans partitions and nothing was written since the cluster was created or restored,
         this method starts the history by writing and deleting a reserved key. That write requires
-        permission on the prefix, and waits up to `timeout` for free space. If the cluster rejects
-        the write, `revert` rejects the result, and its error names the time to use instead.
+        free space and permission on the prefix. If the cluster rejects the write, this method still
+        returns a time. `revert` rejects that time, and its error names the time to use instead.
 
         Args:
             prefix: The prefix of the keys that may be reverted.
@@ -80,13 +83,24 @@ class RevertMethods(KeyValue):
         timeline = await Timeline.of(self._caller, first, range_end, timeout, "restore_point")
         if len(timeline.groups) > 1 and not await timeline.has_dated_revision():
             # The history starts at the first dated write, so the current time would precede it.
-            # The marker has the layout of a recipe's key, so that permission on `prefix` covers it.
-            marker = RecipeKey(b"\x00restore_point\x00%s\x00" % (self._caller.name_prefix + first))
-            # The caller may be about to free space with a delete, which must not be prevented.
             with suppress(DiskFull, LimitExceeded, PermissionDenied):
-                await self.put(marker, b"", timeout=timeout)
-                await self.delete(marker, timeout=timeout)
+                await self._start_history(first, timeout)
         return await timeline.restore_point()
+
+    async def _start_history(self, prefix: bytes, timeout: Duration | None) -> None:
+        caller = self._caller
+        # The marker has the layout of a recipe's key, so that permission on `prefix` covers it.
+        marker = RecipeKey(b"\x00restore_point\x00%s\x00" % (caller.name_prefix + prefix))
+        batch = CommandBatch()
+        batch.submissions.add().put.key = marker
+        table = await caller.table("restore_point", timeout)
+        route = caller.dispatcher.route(table.group_of(marker))
+        call, future = caller.start_command(route, batch, PUT, timeout)
+        assert isinstance(call, CommandCall), "a put is a command"
+        # The application may be about to free space with a delete, which must not be delayed.
+        call.waits_for_space = False
+        await caller.finish((call, future))
+        await self.delete(marker, timeout=timeout)
 
     async def revert(
         self,

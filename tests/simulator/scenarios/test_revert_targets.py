@@ -2,19 +2,22 @@
 
 import asyncio
 import io
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
-from kvorum import Compacted, DeleteRange, FutureRevision, SeveralPartitions
+from kvorum import Compacted, DeleteRange, DiskFull, FutureRevision, SeveralPartitions
 from kvorum._operations import RESERVED, RecipeKey
+from kvorum._transactions.spanning import DELETED_KEYS_MAX
 from kvorum._undo import review as revert_review
 from kvorum._undo import target as revert_target
 from kvorum_cli.commands.importing import Spool, Writer
 from kvorum_cli.commands.key_files import FileEntry
 from kvorum_cli.commands.kv import _delete_range
 from kvorum_cli.commands.undo_hint import UndoHint
-from tests.simulator.scenarios.process_cluster import run_client
+from kvorum_proto.levels import TIMELINE_LEVEL
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 
 
 @pytest.mark.parametrize("level", [5, 0])
@@ -126,13 +129,16 @@ def test_undo_of_delete_restores_last_value_of_busy_key_or_warns():
     run_client(program, partitions=3)
 
 
-def test_undo_hint_of_the_first_write_to_a_cluster_is_in_the_history():
+@pytest.mark.parametrize(
+    "key", [b"imported", b"k" * QUIET_CONFIG.key_bytes_max], ids=["short", "too long for a marker"]
+)
+def test_undo_hint_of_the_first_write_to_a_cluster_is_in_the_history(key):
     async def program(kv):
         spool = Spool(io.BytesIO())
-        spool.add(1, FileEntry(b"imported", b""))
+        spool.add(1, FileEntry(key, b""))
         writer = Writer(spool)
         await writer.run(kv)
-        assert (await kv.revert(prefix="imported", to=writer.hint.point)).deleted == 1
+        assert (await kv.revert(prefix=key, to=writer.hint.point)).deleted == 1
 
     run_client(program)
 
@@ -163,3 +169,24 @@ def test_restore_point_before_the_first_write_of_a_partition_reverts_a_single_ke
             assert (await kv.revert(key, to=point)).deleted == 1
 
     run_client(program)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("count", [12, DELETED_KEYS_MAX + 1])
+def test_first_delete_over_the_quota_does_not_wait_for_space_and_has_a_valid_undo_hint(count):
+    async def program(process):
+        async with process.client(timeout=60) as kv:
+            await asyncio.sleep(5)
+            await kv.put_many({f"a/{number}": "undated" for number in range(count)})
+            await kv.put("large", bytes(config.storage_quota_bytes))
+            await kv.raise_level(TIMELINE_LEVEL)
+            await asyncio.sleep(15)
+            with pytest.raises(DiskFull):
+                await kv.put("more", "", timeout=1)
+            hint = UndoHint(b"a/")
+            async with asyncio.timeout(30):
+                await _delete_range(kv, DeleteRange(prefix="a/"), None, hint)
+            assert (await kv.revert(prefix="a/", to=hint.point, dry_run=True)).restored == count
+
+    config = replace(QUIET_CONFIG, initial_level=TIMELINE_LEVEL - 1, storage_quota_bytes=1 << 20)
+    run_processes(program, partitions=4, config=config)
