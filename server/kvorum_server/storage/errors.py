@@ -6,6 +6,7 @@ a running node tolerates a full disk.
 """
 
 import re
+from errno import EMFILE, ENFILE, ENOMEM
 
 REMEDY = (
     "nothing was changed; start the node with --join and addresses of other members, or restore a "
@@ -16,8 +17,17 @@ REMEDY = (
 CORRUPTION_SIGNS = ("Corruption", "No such file", "no format number")
 """Fragments of the RocksDB and engine messages that indicate corrupt or missing files."""
 
-UNREADABLE = re.compile(r"While (pread|reading).*(Input/output|I/O) error")
-"""Matches RocksDB's message for a sector that the disk cannot read (EIO)."""
+UNREADABLE = re.compile(
+    r"While (pread|reading).*((Input/output|I/O) error|Bad message|Structure needs cleaning)"
+)
+"""Matches RocksDB's message for a sector that the disk cannot read (EIO), or that the file system
+finds corrupt (EBADMSG, EUCLEAN).
+"""
+
+
+def is_resource_shortage(error: Exception) -> bool:
+    """Return whether `error` is a lack of descriptors or memory, and so not a fault of a file."""
+    return isinstance(error, OSError) and error.errno in (EMFILE, ENFILE, ENOMEM)
 
 
 class StorageError(Exception):

@@ -62,7 +62,8 @@ class RetainedSegments:
 
     def remove_unneeded(self) -> None:
         for number in self.unneeded()[:REMOVALS_PER_SYNC]:
-            self._disk.remove(retained_name(number))
+            with suppress(FileNotFoundError):  # an operator may have deleted it to free space
+                self._disk.remove(retained_name(number))
             self.size_bytes -= self.sizes.pop(number)
             self._live.forget(number)
 

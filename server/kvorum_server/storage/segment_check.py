@@ -2,10 +2,9 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from errno import EIO, ENOENT
 
 from kvorum_server.storage.disk import DiskFile
-from kvorum_server.storage.errors import CorruptRecord, NewerFormat
+from kvorum_server.storage.errors import CorruptRecord, NewerFormat, is_resource_shortage
 from kvorum_server.storage.retained_log import WRITES_PER_STEP
 from kvorum_server.storage.segment import PREFIX_BYTES, check_prefix, segment_name, write_at
 
@@ -29,8 +28,7 @@ class SegmentCheck:
             check_prefix(data, self.number)
             yield from self._check_writes(data)
         except OSError as error:
-            # Other errors, such as a lack of descriptors, are not corruption.
-            if error.errno in (EIO, ENOENT):
+            if not is_resource_shortage(error):
                 self.error = f"{segment_name(self.number)}: {error.strerror}"
         except (CorruptRecord, NewerFormat) as error:
             self.error = f"{segment_name(self.number)}: {error}"

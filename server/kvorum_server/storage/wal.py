@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from kvorum_server.storage.disk import Disk, NoSpaceLeft
-from kvorum_server.storage.errors import DiskFailure, WalDamage
+from kvorum_server.storage.errors import DiskFailure, WalDamage, is_resource_shortage
 from kvorum_server.storage.extent import Extent
 from kvorum_server.storage.log_state import LiveEntries, LogState
 from kvorum_server.storage.record import NodeIdentity, Record, frame_of
@@ -532,9 +532,10 @@ class WriteAheadLog:
         state = self._state
         try:
             logs = read_back(self._disk, holding, groups, self._live, state)
-        except (WalDamage, OSError):
+        except (WalDamage, OSError) as error:
             # Stopping the node would lose the entries in memory, which can replace the segment.
-            self.needs_check = self._rewrite_failed = True
+            self.needs_check = not is_resource_shortage(error)
+            self._rewrite_failed = True
             return False
         try:
             self._append(

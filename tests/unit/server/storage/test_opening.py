@@ -80,6 +80,8 @@ class Directory:
         (EngineDamage("open", "s", "it has rows but no format number"), True),
         (EngineDamage("flush", "s", "IO error: No space left on device"), False),
         (EngineDamage("read", "s", BAD_SECTOR), True),
+        (EngineDamage("read", "s", "While pread: s/9.sst: Bad message"), True),
+        (EngineDamage("read", "s", "While pread: s/9.sst: Structure needs cleaning"), True),
         (EngineDamage("flush", "s", "IO error: While fsync: s/9.sst: Input/output error"), False),
         (StateDamaged(1, 5, 9), True),
         (DamagedRows(1, "a meta row of 3 bytes"), True),
