@@ -106,7 +106,7 @@ NOTE_SECONDS_MAX = 1.0
 
 RETRIED = (Conflict, Locked, TransactionAborted)
 _UNRELATED_TO_READS = (*RETRIED, ClientClosed, LeaseLost, TimeoutError, Unavailable, UnknownOutcome)
-_ABOUT_THE_DATA = (DecodeError, NotAnInteger, OutOfBounds)
+_ABOUT_THE_DATA = (DecodeError, InvalidRequest, OutOfBounds)
 """The library's errors after which another delivery of a job would only fail again."""
 _USE_RUN_TRANSACTION = "run_transaction() retries automatically"
 
@@ -494,7 +494,8 @@ class Transaction:
 
         Call this first in the transaction. If the queue has `retry_delay` or `deliveries_max`, any
         later failure of the transaction returns the job, even if the job's block catches the error.
-        Without these options, only transient failures such as `Conflict` do.
+        Without these options, catching your own exception or an error about invalid data deletes
+        the job.
 
         Args:
             job: A `Job` of the same client. Its block must enclose the commit.
@@ -605,6 +606,10 @@ class Transaction:
         except (NotAnInteger, OutOfBounds) as failure:
             if len(self._attempted) > 1:  # the rejecting group has validated only its own reads
                 await self._check_fences()
+                await self._check_cause(failure)
+            raise
+        except InvalidRequest as failure:
+            if self._completions:  # the jobs must return if stale reads caused the invalid write
                 await self._check_cause(failure)
             raise
         except Conflict as conflict:
@@ -756,6 +761,8 @@ def _needs_redelivery(error: BaseException) -> bool:
     """
     # An `asyncio.timeout` inside the transaction has already replaced its `CancelledError`.
     if is_interrupt(error) or isinstance(error, TimeoutError):
+        return True
+    if isinstance(error, LimitExceeded):  # a limit such as `transactions_max` depends on the load
         return True
     if isinstance(error, ExceptionGroup):
         return any(map(_needs_redelivery, error.exceptions))

@@ -13,6 +13,7 @@ from kvorum import (
     DeadlineExceeded,
     InvalidRequest,
     LeaseLost,
+    LimitExceeded,
     Locked,
     OutOfBounds,
     QueueCounts,
@@ -392,7 +393,7 @@ def test_caught_conflict_of_the_finishing_transaction_returns_the_job(options):
     run_client(program)
 
 
-@pytest.mark.parametrize("error", [ConnectionError, OutOfBounds])
+@pytest.mark.parametrize("error", [ConnectionError, InvalidRequest, OutOfBounds])
 def test_caught_error_deletes_the_job_only_without_options_and_with_valid_reads(error):
     async def jobs_left(kv, queue, *, is_stale=False, is_finished_again=False):
         await queue.put("job")
@@ -403,7 +404,7 @@ def test_caught_error_deletes_the_job_only_without_options_and_with_valid_reads(
                     await t.get("balance")
                     if is_stale:
                         await kv.put("balance", "changed")
-                    t.increment("stock", maximum=0)
+                    t.increment("" if error is InvalidRequest else "stock", maximum=0)
                     if error is ConnectionError:
                         raise error
             if is_finished_again:
@@ -454,6 +455,20 @@ def test_caught_time_limit_inside_the_finishing_transaction_returns_the_job():
                 async with kv.transaction() as t, asyncio.timeout(0):
                     t.finish(job)
                     await t.get("balance")
+        assert await states(queue) == [(b"job", "waiting", 1)]
+
+    run_client(program, partitions=1)
+
+
+def test_caught_limit_of_the_cluster_returns_the_job():
+    async def program(kv):
+        queue = kv.queue("q")
+        await queue.put("job")
+        async with queue.take() as job:
+            with suppress(LimitExceeded):
+                async with kv.transaction() as t:
+                    t.finish(job)
+                    t.put("k" * 100_000, "")
         assert await states(queue) == [(b"job", "waiting", 1)]
 
     run_client(program, partitions=1)
