@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from types import FrameType
 from weakref import ref
 
+from kvorum._errors import KvorumError
+from kvorum._io.loop_lock import LoopLock
 from kvorum._io.owner import Owner, recorded_in_context
 from kvorum._kv.guard import LossGuard
 from kvorum._recipes.admission import Admission
@@ -39,6 +41,7 @@ class Hold:
         is_resumed: Whether the block's owner has released the lock and called `acquire` again.
         disowned_at: The value of `LockState.acquisitions` when `owned` reported the loss, or None.
         successor: The hold that a child task has acquired after a release inside the block.
+        cancelled_by: The loss that had cancelled the block before a release inside the block.
     """
 
     lock: "LockState"
@@ -50,6 +53,7 @@ class Hold:
     is_resumed: bool = False
     disowned_at: int | None = None
     successor: "Hold | None" = None
+    cancelled_by: KvorumError | None = None
 
     @property
     def is_disowned(self) -> bool:
@@ -95,6 +99,7 @@ class LockState:
         prefix: The key prefix of the lock's wait queue.
         guard: The guard that successive holds share, because a program may keep its `lost` event.
         holds: The registered holds, as an ordered set.
+        polling: Held by the first of the callers that wait for the release of a lost hold.
         acquisitions: The number of acquisitions so far, without re-entries.
         unmatched_releases: The releases by unrelated callers whose holds are not known yet.
     """
@@ -103,6 +108,7 @@ class LockState:
     guard: LossGuard
     holds: dict[Hold, None] = field(default_factory=dict)
     admission: Admission | None = None
+    polling: LoopLock = field(default_factory=LoopLock)
     acquisitions: int = 0
     unmatched_releases: int = 0
 

@@ -461,9 +461,10 @@ class Lock:
     async def _wait_for_release(self) -> None:
         self._warn_of_unreleased_loss()
         # This polls, because `owned` can also end the wait, from any thread.
-        while self._would_be_hidden(blocking=True):
-            self._client.caller.connections.pump()  # raises `ClientClosed` if the client is closed
-            await asyncio.sleep(PAUSE_SECONDS)
+        async with self._state.polling.current():
+            while self._would_be_hidden(blocking=True):
+                self._client.caller.connections.pump()  # raises `ClientClosed` after `close`
+                await asyncio.sleep(PAUSE_SECONDS)
 
     def _warn_of_deadlock(self, caller: Owner) -> None:
         for prefix in self._queue.excluded_by:
@@ -587,7 +588,8 @@ class Lock:
     def _end(self, hold: Hold) -> None:
         hold.is_released = True
         if hold.is_block:
-            hold.guard.exit(None)  # a release does not report a loss
+            # A release does not report a loss, but the block may still exit with its cancellation.
+            hold.cancelled_by = hold.guard.exit(asyncio.CancelledError()) or hold.cancelled_by
         else:
             self._client.holds.remove(hold)
         hold.contender.depth -= 1
@@ -640,20 +642,33 @@ class Lock:
             loss = await self._exit_after_loss(unreleased)
             return None if error else loss
         hold = next(iter(candidates), None)
+        earlier_loss = hold.cancelled_by if hold and _is_withdrawn_cancellation(error) else None
         if hold is not None and hold.is_released:  # `release` was called inside the block
             self._client.holds.remove(hold)
-            hold = hold.successor
-            if hold is not None and hold.owner.running_task():  # the child still uses its hold
-                hold = None
-        if hold is None or hold.is_released:
-            return None if error else self._not_held()
+            hold = self._acquired_for(hold, error)
+        if hold is None:
+            return earlier_loss if error else self._not_held()
         failure = hold.guard.exit(error) if hold.is_block else None
         hold.is_block = False  # the block has exited, so `_end` may unregister the hold
         await self._release(hold)
         # If another client has revoked the lease since its last renewal, only the release shows it.
         if error is None and failure is None and (reason := hold.contender.loss()):
             return hold.guard.failure(reason)
-        return failure
+        return failure or earlier_loss
+
+    def _acquired_for(self, block: Hold, error: BaseException | None) -> Hold | None:
+        """Return the hold that another thread or task has acquired for the released `block`."""
+        child = block.successor
+        if child is not None and not child.is_released:
+            return None if child.owner.running_task() else child
+        # Nothing links an executor's call to the block. A normal exit implies that the block holds
+        # the lock again, but after an error or a loss, the hold may be another caller's.
+        holds = self._state.releasable()
+        if error or block.contender.loss() or len(holds) != 1:
+            return None
+        (hold,) = holds
+        is_later = hold.contender.token > block.contender.token
+        return hold if is_later and hold.owner.has_ended() else None
 
     async def _exit_after_loss(self, candidates: list[Hold]) -> KvorumError:
         """Count an exit that may be a lost block's as an unmatched release, and return the loss."""
@@ -761,6 +776,14 @@ class Lock:
 
     def _not_held(self) -> InvalidRequest:
         return InvalidRequest(f"{self._name} is not held; acquire it first")
+
+
+def _is_withdrawn_cancellation(error: BaseException | None) -> bool:
+    """Return whether `error` is a `CancelledError` although no cancellation is pending."""
+    if not isinstance(error, asyncio.CancelledError):
+        return False
+    task = asyncio.current_task()
+    return task is not None and not task.cancelling()
 
 
 class BlockingLock(BlockingContext[Lock]):

@@ -554,3 +554,31 @@ def test_contended_local_lock_works_in_successive_loops(kind):
     asyncio.run(contend())
     asyncio.run(contend())
     assert events == ["in", "out"] * 4
+
+
+def test_block_that_acquires_again_in_an_executor_releases_on_exit(blocking):
+    with blocking.lock("resumed in a pool") as lock, ThreadPoolExecutor(1) as pool:
+        lock.release()
+        pool.submit(lock.acquire).result()
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_released_block_that_is_lost_or_fails_keeps_an_acquisition_in_an_executor(
+    blocking, is_lost
+):
+    lock = blocking.lock("taken in a pool", timeout=0)
+
+    def block():
+        with lock, ThreadPoolExecutor(1) as pool:
+            if is_lost:
+                blocking.break_lock("taken in a pool", token=lock.token)
+            lock.release()
+            pool.submit(lock.acquire).result()
+            if not is_lost:
+                lock.acquire()
+
+    with pytest.raises(InvalidRequest if is_lost else Locked):
+        block()
+    assert lock.locked()
+    lock.release()

@@ -224,3 +224,53 @@ def test_exit_of_a_released_block_keeps_the_lock_of_a_running_child():
         await child
 
     run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("acquires_again", [False, True])
+@pytest.mark.parametrize("is_also_cancelled", [False, True])
+def test_block_that_releases_when_cancelled_on_loss_reports_the_loss(
+    acquires_again, is_also_cancelled
+):
+    async def block(kv):
+        async with kv.lock("job", cancel_on_loss=True) as lock:
+            try:
+                await kv.break_lock("job", token=lock.token)
+                await asyncio.sleep(20)
+            finally:
+                await lock.release()
+                if acquires_again:
+                    await lock.acquire()
+                if is_also_cancelled:
+                    asyncio.current_task().cancel()
+                    await asyncio.sleep(1)
+
+    async def program(kv):
+        (error,) = await asyncio.gather(block(kv), return_exceptions=True)
+        assert type(error) is (asyncio.CancelledError if is_also_cancelled else LockLost)
+        assert not await kv.lock("job").locked()
+
+    run_client(program, partitions=1)
+
+
+def test_waiters_behind_an_unreleased_loss_proceed_in_order():
+    async def program(kv):
+        lock = kv.lock("job")
+        order = []
+
+        async def tick(number):
+            await asyncio.sleep(number * 0.037)
+            assert not lock.held
+            await lock.acquire()
+            order.append(number)
+            await lock.release()
+
+        await kv.break_lock("job", token=await unrelated(lock.acquire()))
+        await lock.lost.wait()
+        with warnings.catch_warnings(action="ignore"):
+            ticks = [unrelated(tick(number)) for number in range(20)]
+            await asyncio.sleep(2)
+            await lock.release()
+            await asyncio.gather(*ticks)
+        assert order == sorted(order)
+
+    run_client(program, partitions=1)
