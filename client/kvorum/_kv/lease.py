@@ -47,8 +47,8 @@ class Lease:
         self._reentry = ReentryCheck(
             "the lease is already in use; create one for each 'async with'"
         )
-        self._granting: dict[tuple[asyncio.AbstractEventLoop, int], deque[asyncio.Event]] = {}
-        """The calls that need a part, by event loop and group. The first one sends the grant."""
+        self._granting: dict[tuple[asyncio.AbstractEventLoop, int, int], deque[asyncio.Event]] = {}
+        """The calls that need a part, by event loop, id and group. The first sends the grant."""
         self._parts: dict[int, KeptAliveLease] = {}
         self._unconfirmed: set[int] = set()
         """Groups that may have granted the lease, but whose response is pending or was lost."""
@@ -135,18 +135,23 @@ class Lease:
         parts, self._parts = self._parts, {}
         return list(parts.values())
 
+    def _has_ended(self, lease_id: int) -> bool:
+        """Return whether the block with `lease_id` is over. A later block has a new id."""
+        return not self._is_open or self._id != lease_id
+
     async def _grant_in(self, group: int, seconds: float) -> float:
         """Grant this lease in `group` if necessary, and return the rest of the timeout `seconds`.
 
         Raise `LeaseLost` if the lease is lost, or `InvalidRequest` outside its `async with` block.
         """
+        lease_id = self._id
         if group not in self._parts and self._is_open:
             with self._leases.caller.countdown(seconds) as countdown:
                 await self._grant_or_wait(group, countdown)
                 seconds = countdown.remaining
         if self.lost.is_set():
             raise self._guard.failure()
-        if not self._is_open:
+        if self._has_ended(lease_id):
             raise InvalidRequest(
                 "the lease is not open: its 'async with' block has not started or has ended; use "
                 "the lease inside that block"
@@ -155,7 +160,8 @@ class Lease:
 
     async def _grant_or_wait(self, group: int, countdown: Countdown) -> None:
         """Create the part in `group`, unless one of the earlier calls succeeds in doing so."""
-        key = asyncio.get_running_loop(), group
+        lease_id = self._id
+        key = asyncio.get_running_loop(), lease_id, group
         turns = self._granting.setdefault(key, deque())
         turn = asyncio.Event()
         turns.append(turn)
@@ -164,7 +170,7 @@ class Lease:
                 raise DeadlineExceeded(
                     f"the lease was not granted within {countdown.seconds:g} s; nothing was written"
                 )
-            if group not in self._parts and self._is_open:
+            if group not in self._parts and not self._has_ended(lease_id):
                 await self._grant_part(group, countdown)
                 # An `asyncio.Lock` would resume only one call per event loop iteration, which
                 # would use up the timeouts of a large burst.
@@ -181,13 +187,14 @@ class Lease:
         """Create the part in `group`, and start renewing it."""
         caller = self._leases.caller
         leases = self._leases
+        lease_id = self._id
         route = caller.dispatcher.route(group)
         granting = CommandBatch()
         renewing = CommandBatch()
         grant = granting.submissions.add().lease_grant
-        grant.lease = self._id
+        grant.lease = lease_id
         grant.ttl_ms = self._ttl_ms
-        renewing.submissions.add().lease_keep_alive.leases.append(self._id)
+        renewing.submissions.add().lease_keep_alive.leases.append(lease_id)
         self._unconfirmed.add(group)
         is_granted = False
         try:
@@ -205,16 +212,16 @@ class Lease:
                     (ttl_ms,) = await caller.finish(renewal)
                     is_granted = ttl_ms > 0  # otherwise that grant has expired, so grant again
             since = await leases.renew_if_late(
-                group, self._id, ttl=self.ttl, since=since, timeout=countdown.remaining
+                group, lease_id, ttl=self.ttl, since=since, timeout=countdown.remaining
             )
         finally:
-            if not self._is_open:  # the lease ended while its grant was in flight
-                leases.revoke(group, self._id)
-        if not self._is_open:
+            if self._has_ended(lease_id):  # the lease ended while its grant was in flight
+                leases.revoke(group, lease_id)
+        if self._has_ended(lease_id):
             return
         self._unconfirmed.remove(group)
         self._parts[group] = leases.keep(
-            group, self._id, ttl=self.ttl, since=since, ended=self._part_ended
+            group, lease_id, ttl=self.ttl, since=since, ended=self._part_ended
         )
 
     def _loss(self) -> str | None:

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
+from kvorum import InvalidRequest
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.cancellation import cancel_everywhere
-from tests.simulator.scenarios.process_cluster import run_processes
+from tests.simulator.scenarios.process_cluster import run_client, run_processes
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -50,3 +51,18 @@ def test_a_lease_that_was_cancelled_anywhere_can_be_entered_again(partitions: in
             assert await other.leases() == ()
 
     run_processes(program, partitions=partitions)
+
+
+def test_puts_that_outlive_their_block_fail_if_the_lease_is_entered_again():
+    async def program(kv):
+        async with kv.lease() as lease:
+            late = [asyncio.create_task(kv.put("key", "old", lease=lease)) for _ in range(2)]
+            await asyncio.sleep(0)
+        async with lease:
+            await kv.put("key", "new", lease=lease)
+            errors = await asyncio.gather(*late, return_exceptions=True)
+            assert [type(error) for error in errors] == [InvalidRequest] * 2
+            assert (await kv.get("key")).value == b"new"
+        assert not await kv.leases()
+
+    run_client(program, partitions=4)
