@@ -186,7 +186,7 @@ def acquiring(
     """Expose a coroutine method that acquires a resource, such as a lock.
 
     If an interrupt arrives after the acquisition, `release` is called so that the resource does not
-    leak. It is not called if `method` returned False, which means that it acquired nothing.
+    leak. If `method` returned False, nothing was acquired, so `release` is not called.
     """
 
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
@@ -267,7 +267,7 @@ def direct(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]:
 
 
 def factory(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]:
-    """Expose a `method` that only constructs an object. A forked child constructs it again."""
+    """Expose a `method` that only constructs an object. A forked child repeats the call."""
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> W:
         def make() -> W:
@@ -439,7 +439,7 @@ class BlockingContext(Blocking[C_co]):
 
 
 class Reopening(BlockingContext[C_co]):
-    """The base class of views. A forked child enters an open one again when it first uses it."""
+    """The base class of views. In a forked child, an open view is entered again on first use."""
 
     @abstractmethod
     def _is_open(self) -> bool:

@@ -92,7 +92,8 @@ class Client(Blocking[AsyncClient]):
         self._wrap(client)
 
     def _wrap(self, client: AsyncClient) -> None:
-        client._recipes = RecipeClient(client._caller)  # threads must not race to create it
+        # `AsyncClient` creates `_recipes` on first use, which is not thread-safe.
+        client._recipes = RecipeClient(client._caller)
         # Import now, not later in the loop's thread. If another thread forked during that import,
         # the module would stay locked in the child.
         if client._caller.dispatcher.directory.names:

@@ -246,7 +246,7 @@ class AsyncClient(
         return copy
 
     async def __aenter__(self) -> Self:
-        self._caller.connections.pump()  # binds the client to this loop, or raises if it is closed
+        self._caller.connections.pump()  # binds to this loop; raises if the client is closed
         return self
 
     async def __aexit__(

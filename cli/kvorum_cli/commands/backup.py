@@ -430,8 +430,8 @@ def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> Non
 
 @contextmanager
 def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, str]]:
-    """Yield `options`, and "" where `_from_archive` yields the restored time. If a subprocess
-    cannot open the file by name, add its contents to `options` as a stream.
+    """Like `_from_archive`, for a backup file. The time is "", and `options` gets a stream only if
+    a subprocess cannot open the file by name.
     """
     file = options.file
     # A path such as /dev/stdin or /dev/fd/3 refers to a descriptor of this process.

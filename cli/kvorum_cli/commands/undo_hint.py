@@ -44,8 +44,8 @@ class UndoHint:
     async def advance_to_history(self, client: AsyncClient) -> None:
         """If the change was the cluster's first write, move `point` to the start of the history.
 
-        This happens if the cluster rejected the write of `restore_point`, for example over its
-        quota.
+        `restore_point` normally makes the first write, but the cluster may have rejected that
+        write, for example because of the storage quota.
         """
         if isinstance(self.point, datetime):
             with suppress(KvorumError):  # the change has succeeded, so the command must not fail
@@ -72,7 +72,7 @@ class UndoHint:
                     self.point = event.time - MICROSECOND
                 elif event.time and event.key in deleted:
                     put_times.append(event.time)
-            # A put in the same log entry as the delete has the same time, so the revert misses it.
+            # The revert misses a put in the delete's log entry, because both have the same time.
             self.is_inexact = max(put_times, default=self.point) > self.point
 
     def show(self) -> None:

@@ -31,7 +31,7 @@ from kvorum_proto.wire.backup_file import checksum_of
 
 CLOCK_ROUND_US_MAX = 20_000_000
 DIGEST_READS_MAX = 8
-"""The number of digests that are read concurrently. It is low, because each needs a whole page."""
+"""Few digests are read concurrently, because each needs a whole page of changes."""
 CHANGES: Decoder[ChangesResult] = Decoder("changes", lambda result: result.changes)
 BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.backup_header)
 
@@ -185,7 +185,6 @@ class ChangeFeed:
         await record_archive(self._caller, report)
 
     async def reported_archives(self) -> tuple[ArchiveStatus, ...]:
-        """Return the archives of which the cluster has a report."""
         caller = self._caller
         dispatcher = caller.dispatcher
         status = await cluster_status(

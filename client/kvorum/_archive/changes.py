@@ -1,4 +1,4 @@
-"""Select and sort the changes that follow a base. They are kept on disk."""
+"""Select and sort the changes that follow a base, in temporary files."""
 
 import sqlite3
 import tempfile
@@ -28,7 +28,7 @@ CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
 # 1. one of its writes is not late, because a transaction must not be split;
 # 2. it was prepared in all partitions by the restored time, so it may have been acknowledged, and
 #    it has a write up to `cut`, so the segment has all its writes; or
-# 3. a counted unit writes the same key afterwards, because that write may depend on it.
+# 3. a counted unit writes the same key afterwards, because that write may depend on this unit.
 DROP_LATE = """
 WITH RECURSIVE counted (unit) AS (
     SELECT txn FROM changes WHERE txn IN (SELECT unit FROM late) AND id NOT IN (SELECT id FROM late)
@@ -138,7 +138,7 @@ class SelectedChanges:
             self.later_log_times.setdefault(group, change.log_time - ahead_us // 1000)
 
     def finish(self) -> None:
-        """Select the changes. Call this after the last `add`."""
+        """Apply `DROP_LATE`. Call this after the last `add`, because it needs whole units."""
         self._db.execute("CREATE INDEX late_units ON late (unit)")
         self._db.execute("CREATE INDEX late_keys ON late (key, id)")
         self._db.execute(DROP_LATE, (self._time_us,))

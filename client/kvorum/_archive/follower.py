@@ -200,7 +200,7 @@ class Archiver:
             self._options.report("warning", f"the last changes may not be saved: {reason}")
 
     async def _append_last(self) -> None:
-        # Another archiver, or an upload of the cancelled step, may take the segment's number.
+        # Retry if another archiver, or the cancelled step's upload, takes the segment's number.
         while True:
             await self._refresh_tail()
             cut = await self._feed.cut()
@@ -241,7 +241,7 @@ class Archiver:
             raise
         except Compacted:
             # Only a base that is saved after the compaction can continue the archive. If the tail
-            # had a problem already, `_new` was meant to solve it, but is now too old itself.
+            # had a problem already, `_new` was saved for that problem, but is now too old too.
             unused = self._new if self._tail.problem else None
             self._new = None
             if not self._tail.problem:

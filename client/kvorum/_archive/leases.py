@@ -169,8 +169,8 @@ class Leases:
         return self._db.execute(FORGET_RENEWED, values).rowcount
 
     def _spread_granted(self, groups: Iterable[int]) -> None:
-        # `keep_alive` treats a lease of `grant_lease` that one partition lacks as expired, and
-        # revokes it in the others.
+        # If one partition lacks a granted lease, `AsyncClient.keep_alive` treats the lease as
+        # expired, and revokes it in the others.
         db = self._db
         db.execute(CREATE_GRANTED, (MANAGED_LEASE_MIN,))
         for group in groups:

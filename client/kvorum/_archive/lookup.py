@@ -67,7 +67,7 @@ def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]
 def _store_at(location: str, *, create: bool) -> Store:
     if location not in ("", "-") and not URL.match(location):
         return DirectoryStore(expand_home(location, str), create=create)
-    # The location is not repeated, because it may contain credentials.
+    # The error message omits the location, which may contain credentials.
     if not S3_URL.fullmatch(location):
         raise InvalidArchive(
             "an archive is a directory or s3://BUCKET/PREFIX; put an endpoint in AWS_ENDPOINT_URL, "

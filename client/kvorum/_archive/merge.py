@@ -63,7 +63,7 @@ class Merge:
 
     def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:
         # If `time_us` is the end of the segment, the revisions up to `start` are known to precede
-        # it, so they are restored even if a wrong clock has dated them later.
+        # that time, so they are restored even if a wrong clock has dated them later.
         is_end = self.time_us == self.target.time_us
         bounds = [
             SegmentGroup(
@@ -80,7 +80,7 @@ class Merge:
         ):
             catalogs = self._collect(base, changes)
             log_times = self._log_times(changes)
-            # In a backup, a partition's leases precede its items. Which leases it needs is known
+            # In a backup, a partition's leases precede its items. The needed leases are known
             # only after the items of all partitions have been read, so the items are spooled first.
             groups = []
             try:

@@ -37,7 +37,7 @@ class Reporter:
         self._last_damage = ""
 
     def add_damage(self, damage: str) -> None:
-        """Include `damage` in the next report, unless it was the last one found."""
+        """Include `damage` in the next report, unless it repeats the previous damage."""
         if damage != self._last_damage:
             self._last_damage = damage
             self._findings.damage = _encodable(damage)[:DAMAGE_CHARACTERS_MAX]

@@ -1,4 +1,4 @@
-"""An archive's storage in S3. The AWS_* environment variables configure it."""
+"""An archive's storage in S3, configured by the AWS_* environment variables."""
 
 import io
 import os
@@ -61,7 +61,7 @@ class S3Store:
 
     def _request(self, send: Callable[[obstore.store.S3Store], T]) -> T:
         """Call `send`, and again with many more retries if the store is overloaded."""
-        # obstore has one policy for all errors, but a mistyped endpoint must fail quickly.
+        # obstore has one retry policy for all errors, but a mistyped endpoint must fail quickly.
         try:
             return send(self._client)
         except BaseError as error:

@@ -53,7 +53,7 @@ class SegmentTimes:
         header.since_us = header.time_us
         if any(times.was_set_back for times in self._partitions):
             header.run_start = header.number
-        # The partitions may have different leaders, so a time counts if any one may have shown it.
+        # Each leader has its own clock, so the gap includes the periods of all partitions.
         periods = (period for times in self._partitions for period in times.periods())
         header.is_gap_measured = self._is_measured
         header.ClearField("gap_times")

@@ -141,7 +141,7 @@ class Tail:
         header.clock_offset_us = cut.clock_offset_us
         header.steady_time_us = next_steady_time_us(last, cut, earlier)
         if not last.number or was_clock_set_back(last, cut, earlier):
-            # A lookup bisects the times of a run, so no time may occur twice in it.
+            # A lookup bisects the times of a run, so times that may repeat need a new run.
             header.run_start = self.number
             header.previous_run_end_us = last.time_us + elapsed_us(last, cut, earlier)
             header.since_us = header.time_us = cut.time_us
@@ -230,8 +230,8 @@ def append(archive: Archive, header: SegmentHeader, file: BinaryIO, checksum: by
     """Store the segment in `file`. Return the new tail, or None if another archiver was first."""
     size_bytes = file.tell()
     if size_bytes > EXCLUSIVE_BYTES_MAX:
-        # The store cannot write so large an object conditionally. It therefore gets a unique name,
-        # and a small segment that refers to it competes for the number.
+        # The store cannot write so large an object conditionally. The changes therefore go into a
+        # uniquely named body, and a small segment that refers to the body competes for the number.
         header.body.CopyFrom(archive.add("bodies", header.number, file, checksum))
         file = io.BytesIO()
         checksum = SegmentWriter(file, header).finish()

@@ -101,7 +101,7 @@ def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = No
         kept = before.header if before else None
     if kept is None or kept.base.first_segment <= index.newest.oldest_segment:
         return index.newest.oldest_segment
-    archive.verify_chain(kept)  # if it is damaged, a restore needs the earlier base
+    archive.verify_chain(kept)  # if this chain is damaged, a restore needs the earlier base
     return kept.base.first_segment
 
 

@@ -19,7 +19,7 @@ LAG_GRACE_SECONDS = 60
 KvorumArchiveLags.
 """
 GAP_WARNING_SECONDS = 86_400
-"""The age at which a gap is reported as a note instead of a warning, because no action can fill it.
+"""The age at which a gap becomes a note instead of a warning, because a gap cannot be repaired.
 The alert rule KvorumArchiveGap uses the same age.
 """
 

@@ -63,7 +63,7 @@ from kvorum_proto.wire.stream import StreamBroken
 T = TypeVar("T")
 
 STEP_SECONDS_MIN = 15.0
-"""The minimum timeout, in seconds, for each step of a backup, such as receiving one chunk.
+"""The minimum timeout for each step of a backup, such as receiving one chunk.
 
 It exceeds the 10 seconds that a node may wait for its replica to reach the requested revision.
 """
@@ -181,7 +181,7 @@ async def saving_backup(
 async def _run_with_restarts(
     new_backup: Callable[[], "_Backup"], file: BackupFile
 ) -> tuple["_Backup", BackupSummary]:
-    """Run a backup to `file`. If its node fails in the middle, start it again, provided that `file`
+    """Run a backup to `file`. Restart the backup after a node failure, provided that `file`
     can be rewound and the caller has not chosen the node.
 
     For example, a node that reads corrupt data stops, and another one takes over its groups.
@@ -303,7 +303,9 @@ class _Backup:
         )
 
     async def confirm(self) -> None:
-        """Make the nodes record the backup's time. Call this when the file is stored durably."""
+        """Make the nodes record the backup's time. Call this when the file is stored durably,
+        because monitoring then reports the backup as complete.
+        """
         await all_of(map(self._confirm, self._unconfirmed))
 
     async def _find(self, groups: Sequence[int]) -> dict[int, str]:
@@ -437,7 +439,6 @@ class _Backup:
                     await self._drain()
 
     async def _confirm(self, opened: _Opened) -> None:
-        """Make the node that served `opened` record the backup's time."""
         endpoint = opened.endpoint
         dial = self._caller.environment.dial
         request = BackupRequest(group=opened.start.group.group, confirmation=True)

@@ -204,7 +204,7 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
 
 
 def _of_undo(nodes: list[NodeStatus]) -> Iterator[Problem]:
-    """Yield a warning about the partition whose budget shortens the history most."""
+    """Yield a warning about the partition whose undo budget shortens the history most."""
     short = [
         (node, replica)
         for node in nodes

@@ -368,7 +368,8 @@ def _awaits_late_hash(leader: GroupStatus, status: ClusterStatus) -> bool:
         replica for node in status.nodes for replica in node.groups if replica.group == leader.group
     ]
     running = sum(not replica.rebuilding for replica in replicas)
-    # Every release appends the missing replicas to the result in a clause that starts like this.
+    # The server's `replica/state_check.py` appends ", no response from ..." to the result. Every
+    # release starts that clause with ", no ".
     return ", no " in leader.comparison and not leader.differs and running >= len(leader.replicas)
 
 
