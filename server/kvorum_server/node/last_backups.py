@@ -22,7 +22,6 @@ class LastBackups(BackupTimes):
             return
 
     def note(self, group: GroupId, moment: float) -> None:
-        """Record that a backup of `group` finished at `moment`, and replace the file."""
         super().note(group, moment)
         fresh = self._path.with_suffix(".new")
         try:

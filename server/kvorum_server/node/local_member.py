@@ -52,7 +52,6 @@ class LocalMember:
         self._recovered_end = recovered_end
         self._random_bits = random_bits
         self._process = random_bits(64)
-        """A random id of this process, which is sent in the peer handshake."""
         self._has_made_bootstrap = False
         self.joins = parse_addresses(config.join)
         """Addresses of members of the running cluster that this node should join."""
@@ -154,8 +153,7 @@ class LocalMember:
         else:
             identities = {contact.name: contact.identity for contact in known}
             if 2 * (connected + 1) <= len(known):
-                # This node cannot reach a majority, so try every address in the server options.
-                # All members may have moved and then moved back to those addresses.
+                # All members may have moved, and then moved back to the addresses in the options.
                 configured = self._initial_cluster.members if self._initial_cluster else ()
                 old = _members_at(configured, identities)
                 known = (*old, *known, *map(Contact, self.joins))

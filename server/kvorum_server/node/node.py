@@ -509,8 +509,7 @@ class Node:
     def _turn(self, due_at: float) -> None:
         begun_at = boot_time()
         effects = self.core.turn(begun_at, begun_at - due_at, time.time_ns() // 1000)
-        # The generator performs the effects. It yields only so that the simulator can crash the
-        # node between two of them.
+        # The generator yields only so that the simulator can crash the node between two effects.
         for _ in self.core.perform_effects(effects):
             pass
         ended_at = boot_time()

@@ -236,9 +236,7 @@ class NodeCore:
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Queue an input for the next :meth:`turn`, and schedule that turn if the input needs
-        one.
-        """
+        """Queue `event` for the next :meth:`turn`, and schedule that turn if necessary."""
         self._inbox.append(event)
         # Each forwarded write reports a commit index, and a turn for each would be expensive.
         # Unless a read waits for that index, the report stays queued until the next turn.
@@ -345,7 +343,9 @@ class NodeCore:
         return min(self.manager.skippable_ticks, ticks_until_checks)
 
     def _count_skipped_ticks(self, now: float) -> None:
-        """Count the ticks that the node has slept through. This must precede every other event."""
+        """Count the ticks that the node has slept through. Call this before handling an event, so
+        that these ticks do not advance a timeout that the event restarts.
+        """
         if skipped := self.tick_clock.take_skipped(now):
             self._ticks += skipped
             self.manager.skip_ticks(skipped)
@@ -451,8 +451,8 @@ class NodeCore:
         address = self.member.address()
         if address:
             _, known = self.manager.directory.addresses()[self.manager.identity]
-            # `moved_to` stays in effect until it is called with "". Clear it once the catalog has
-            # the address, or it would overwrite a later 'kvorum member move'.
+            # The manager keeps announcing an address until `moved_to("")`. Once the catalog has the
+            # address, further announcements would overwrite a later 'kvorum member move'.
             should_announce = address != known and not self._is_taken(address)
             self.manager.moved_to(address if should_announce else "")
             if not self._has_warned:

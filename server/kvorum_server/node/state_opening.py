@@ -144,7 +144,7 @@ def open_state(
     """Open the state and load the replicas. Replace a corrupt state if it can be rebuilt.
 
     Raise WalDamage if the state has applied entries that the log lacks, and another StorageError if
-    it cannot be opened.
+    the state cannot be opened.
     """
     check_owner(config.data, recovered.identity)
     if any(not replica.state_lost for replica in recovered.replicas.values()):
@@ -227,8 +227,8 @@ def _open(
     with contextlib.suppress(OSError):  # the engine reports an unusable directory
         undo_interrupted_creation(state)
     if any(state.glob("*.sst")):
-        # RocksDB accepts a MANIFEST that has lost its last records. Unless it is read-only, it then
-        # deletes the tables that those records listed, which may be the last copy.
+        # RocksDB accepts a MANIFEST that has lost its last records. Except in read-only mode,
+        # RocksDB then deletes the tables that those records listed, which may be the last copy.
         with contextlib.closing(RocksEngine(state, config, read_only=True)) as stored:
             _check_checkpoints(stored, recovered)
     engine = RocksEngine(state, config)

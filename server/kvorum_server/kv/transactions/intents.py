@@ -1,7 +1,7 @@
 """Validates a transaction's reads in one group, and prepares and applies its writes.
 
 Preparing turns each write into an *intent*: a put or delete that has passed all checks, so that it
-cannot fail at commit. Its key is locked, so no other write can interfere before it is applied.
+cannot fail at commit. Its key is locked, so no other write can change the key before then.
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart

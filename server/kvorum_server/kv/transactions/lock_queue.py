@@ -87,7 +87,7 @@ class QueueEntry:
     """The time of a waiter's last attempt, or at which a reservation was added."""
     until: int = 0
     rank: int = 0
-    """Lower ranks get their keys first. 0 means no priority yet, so no command waits for it."""
+    """Lower ranks get their keys first. No command waits for an entry whose rank is still 0."""
 
     # Waiters only.
     blocks_locks: bool = False

@@ -230,10 +230,7 @@ class Transactions:
         )
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> TransactionPart:
-        """Return the writes of `part`, with increments converted to puts. Raise Rejection if the
-        transaction cannot commit now.
-        """
-        # The leader sets `must_yield` if an older request is waiting for the same keys.
+        """Return the intents of `part`. Raise Rejection if the transaction cannot commit now."""
         if self.must_yield:
             raise yielded()
         intents = self.intents.make(part, budget)
@@ -502,7 +499,6 @@ class Transactions:
 
     @property
     def are_finished(self) -> bool:
-        """Whether no transaction is prepared here, and no outcome waits for other groups."""
         return not (self._prepared or self._decisions.unsettled)
 
     def deferred_requests(

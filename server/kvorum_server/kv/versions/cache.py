@@ -20,8 +20,6 @@ ROW_OVERHEAD_BYTES: Final = 200
 class RowCache:
     """An LRU cache of rows, limited to about `bytes_max`.
 
-    The size is an estimate: the bytes of keys and rows plus a fixed overhead per row.
-
     >>> cache = RowCache(bytes_max=1000)
     >>> cache.put(b"a", b"1"); cache.put(b"b", None)
     >>> cache.find(b"a"), cache.find(b"b"), cache.find(b"c", b"not here")

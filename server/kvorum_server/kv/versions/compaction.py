@@ -110,7 +110,7 @@ class Cleaner:
         compaction.
         """
         self.visited_revision = 0
-        """The last compacted revision whose cleanup has finished or reached that limit."""
+        """The last compacted revision whose cleanup has finished or reached ``copy_bytes_max``."""
         self._partial = (b"", 0)
         """The key of an event row that a time slice interrupted, and how many of its events are
         done.

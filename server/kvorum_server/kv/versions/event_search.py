@@ -58,7 +58,7 @@ class EventSearch:
         index = self._revisions(newest) if newest - oldest > self._rows_max else None
         revisions: Iterable[int] = (newest,) if index is None else index
         for revision in revisions:
-            if revision > newest:  # it is too new, or an earlier scan has covered its entry
+            if revision > newest:  # too new, or an earlier scan has covered its entry
                 continue
             entry = next(self._view.scan(self._row_key(revision), end), None)
             if revision <= oldest or entry is None:
@@ -83,7 +83,7 @@ class EventSearch:
         return self._prefix + EVENT_KEY.pack(revision, 0)
 
     def _revisions(self, newest: int) -> Iterable[int] | None:
-        """Return the revisions that wrote the range, newest first, or None if it is large."""
+        """Return the revisions that wrote the range, newest first, or None for a large range."""
         view = self._view
         space = self._space
         key = self._query.key

@@ -209,8 +209,8 @@ def restore_leases(
             ttls.store()
             overlay.flush()
         deadline = meta.stamp if is_ending else meta.stamp + (remaining_ms or ttl_ms)
-        # The count of keys is not stored. An indexed lease has one, and the others are counted
-        # when they are loaded.
+        # The count of keys is not stored. A lease in the `TtlIndex` has one key. The keys of any
+        # other lease are counted when that lease is loaded.
         lease = LeaseState(ttl_ms, deadline, bool(is_ending), bool(is_private), 1, owner or 0)
         if is_private and meta.format >= rows_format(EXPIRING_KEYS_LEVEL):
             ttls.replace(identity, None, lease)

@@ -328,7 +328,6 @@ class Versions:
         return self._current(self._current_prefix + escape(key))
 
     def has_cached_lease(self, key: bytes) -> bool:
-        """Return whether `key` is in the row cache and has a lease."""
         version = self._cache.peek(self._current_prefix + escape(key))
         return version is not None and lease_of(version) != 0
 
@@ -460,7 +459,7 @@ class Versions:
         self._write(row_key, old, version)
 
     def _write(self, row_key: bytes, old: bytes | None, row: bytes | None) -> None:
-        """Write `row`, or delete it if it is None. Inside a txn, save `old` for a rollback."""
+        """Write `row`, where None deletes. A rollback of the open txn restores `old`."""
         if row is None:
             self._overlay.delete(row_key)
         else:

@@ -136,7 +136,9 @@ class PastRange:
         return self._history.recent_versions_at(self._view, rest, remaining)
 
     def _search(self) -> Iterator[int]:
-        """Yield the cost of each event row, and then set `_deletes` unless there are too many."""
+        """Yield the cost of each event row, and then set `_deletes`, unless the search is abandoned
+        (see ``FOUND_SLICES_MAX``).
+        """
         space = self._history.space
         revision = self._query.revision
         prefix = table_prefix(space, Table.HISTORY)

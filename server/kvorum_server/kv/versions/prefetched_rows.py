@@ -38,7 +38,7 @@ VALUE: Final = 2
 
 def is_old_large(version: bytes) -> bool:
     """Return whether `version` is a large value from below feature level 6. A write must then read
-    its current row, even if the version is cached, to find out how it is stored.
+    its current row, even if the version is cached, to find out which table holds the value.
     """
     return len(version) >= LARGE_VERSION_BYTES and not has_value_row(version)
 

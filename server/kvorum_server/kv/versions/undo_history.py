@@ -1,8 +1,8 @@
 """Keeps revisions for undo after they have become due for compaction. From feature level 7.
 
 A revision is due if it is outside the ``history_*`` limits, or if etcd's ``Compact`` has *hidden*
-it. It stays while it is younger than ``undo_age_ms``, and fits into the partition's budget together
-with all later revisions. ``multigroup/space.py`` sets that budget.
+it. A due revision is kept while it is younger than ``undo_age_ms``, and fits into the partition's
+budget together with all later revisions. ``multigroup/space.py`` sets that budget.
 
 Each event row has a stamp and a running total of bytes, so a binary search finds the boundary.
 This module only decides which compaction the leader proposes.
@@ -72,7 +72,7 @@ class UndoHistory:
         size_bytes = self.size_bytes()
         oldest = self._oldest_entry()
         # Assume that the budget limits the history only if it was compacted and uses over half of
-        # the budget. Otherwise it may be short because it is new, or a user has compacted it.
+        # the budget. A smaller history may just be new, or compacted by a user.
         is_limited = self._versions.compacted_revision and 2 * size_bytes > self.budget_bytes
         if not is_limited or not oldest.has_size:
             return self.age_ms

@@ -67,7 +67,7 @@ class Changes:
         revision.
         """
         self.visible_revision = versions.visible_revision
-        """The last compacted or hidden revision, as of the same call."""
+        """The last compacted or hidden revision, as of the last call of :meth:`listen`."""
 
     @property
     def next_position(self) -> Position:
@@ -96,8 +96,7 @@ class Changes:
         self._recent_from = self.next_position
         # Update these revisions only now, after the buffered events were delivered. Otherwise a
         # compaction in the same batch of log entries could fail a watch that was up to date. The
-        # delay is safe, because compacted data is not deleted until a later iteration of the node's
-        # main loop.
+        # delay is safe, because compacted data is not deleted until a later turn.
         self.oldest_revision = self._versions.compacted_revision + 1
         self.visible_revision = self._versions.visible_revision
 
@@ -167,7 +166,7 @@ class Changes:
             yield row_key, events(row)
 
     def complete(self, key: bytes, version: bytes) -> bytes:
-        """Return the `version` of an event with its value, which may be stored apart."""
+        """Return the `version` of an event with its value (see ``versions/large_values.py``)."""
         return self.values.complete(self._current_prefix + escape(key), version)
 
     def before(self, change: Change) -> bytes | None:

@@ -321,7 +321,7 @@ class GroupWatches:
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
         """Advance `watch_group` to `position`, and return it merged with every group that it
-        reaches or passes. Their earlier events must have been queued.
+        reaches or passes. The events before `position` must already be queued for `watch_group`.
         """
         while (merge_position := self._next_position(watch_group)) <= position:
             other = self._watch_groups[merge_position]
@@ -336,7 +336,7 @@ class GroupWatches:
         return watch_group
 
     def take_queued(self) -> list[tuple[GroupWatch, bytes]]:
-        """Return and clear the queued events, in order, as WatchEvents without a watch id."""
+        """Return and clear the collected results of ``WatchGroup.take_queued``, in order."""
         queued, self._queued = self._queued, []
         return queued
 

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
 KEY_SPACE_END = b"\x00"
-"""The range end that means the end of the key space."""
 
 
 class WatchedRange(Protocol):
@@ -162,9 +161,7 @@ class WatchIndex(Generic[AnyWatcher]):
 
 
 def _tree(spans: list[Span[AnyWatcher]]) -> IntervalNode[AnyWatcher] | None:
-    """Build an interval tree from the key ranges `spans`, which are sorted by start key. Each
-    subtree gets at most half of the ranges.
-    """
+    """Build a balanced interval tree from `spans`, which are sorted by start key."""
     if not spans:
         return None
     centre = spans[len(spans) // 2].start
