@@ -240,7 +240,7 @@ class CommandCall(Call):
 
     def leave_session(self) -> None:
         """Clear the session and sequence number, for a retry in a new session. Call this only if
-        the write cannot have reached the log.
+        the write cannot have been applied, because the new session would not detect a duplicate.
         """
         assert not self.maybe_applied, "a call that may be applied keeps its session"
         self.session = None

@@ -124,7 +124,7 @@ class Directory:
 
         An address is obsolete if it is not configured, not in the member list and not in DNS. A
         link stays while it is opening or has requests in flight. The caller must remove the
-        returned links from its routes.
+        returned links from its routes, which could otherwise dial them again.
         """
         if not self._may_forget:
             return []

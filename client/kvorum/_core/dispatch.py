@@ -56,9 +56,7 @@ postpone the sweep.
 """
 
 CONTACT_GROUP = -1
-"""The pseudo-group of requests that are never sent. They only wait for a hello, the first message
-of a node on a connection.
-"""
+"""The pseudo-group of requests that are never sent. They only wait for a node's hello."""
 
 
 class ProtocolViolation(Exception):
@@ -102,7 +100,7 @@ class Dispatcher:
         self.cluster_id = cluster_id
         self.table: RoutingTable | None = None
         self.table_type: Callable[[PartitionTable], RoutingTable] = RoutingTable
-        """Creates `table`. A client with a namespace replaces it."""
+        """Creates `table`. `NamespacedCaller` replaces this factory."""
         self.contact = self.route(CONTACT_GROUP, any_replica=True)
         self.contact.is_spread = False  # try endpoints one by one; one hello is enough
 
@@ -318,7 +316,7 @@ class Dispatcher:
                 if arm == call.arm:
                     if call.route not in served:
                         served[call.route] = None
-                        # Set these first. In a server that uses this client, `set_result` resumes
+                        # Set these fields first. In a node's embedded client, `set_result` resumes
                         # the caller immediately, and the caller reads them.
                         call.route.term, call.route.revision = replies.term, replies.revision
                         call.route.commit = replies.commit

@@ -139,9 +139,7 @@ class Link:
         )
 
     def overload_delay(self, now: float) -> float:
-        """Return the seconds by which to delay retries because this connection opens slowly. That
-        is half of the time by which the opening has exceeded `SILENCE_SECONDS`, up to `RETRY_MAX`.
-        """
+        """Return the seconds by which to delay retries because this connection opens slowly."""
         if self.state is not LinkState.OPENING:
             return 0.0
         return min(max(0.0, now - self.changed_at - SILENCE_SECONDS) / 2, RETRY_MAX)
@@ -152,7 +150,7 @@ class Link:
         self.changed_at = now
 
     def become_ready(self, now: float) -> None:
-        """Record that the node's first message, its hello, has arrived."""
+        """Record that the node's hello has arrived."""
         assert self.state is LinkState.OPENING, f"{self!r} was not being opened"
         assert not self.in_flight, "no request is sent before the hello"
         self.state = LinkState.READY
@@ -209,6 +207,5 @@ class Link:
 
 
 def shortest_overload_delay(links: Iterable[Link], now: float) -> float:
-    """Return the shortest `overload_delay` of the opening `links`, or 0 if none is opening."""
     opening = (link for link in links if link.state is LinkState.OPENING)
     return min((link.overload_delay(now) for link in opening), default=0.0)

@@ -1,7 +1,7 @@
 """Translate keys between a client's namespace and the cluster's key space. No I/O.
 
-The namespace `team-a` consists of the keys that start with `team-a/`. Higher layers are unaware of
-it: the prefix is added to requests and partition lookups, and stripped from responses and events.
+The namespace `team-a` consists of the keys that start with `team-a/`. Higher layers never see this
+prefix: it is added to requests and partition lookups, and stripped from responses and events.
 
 The internal keys of locks, elections and queues start with a zero byte and are not translated. Each
 such key contains the name of its lock, election or queue, and that name already has the prefix (see

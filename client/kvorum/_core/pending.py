@@ -34,8 +34,8 @@ class PendingCalls:
             call.deadline += now - max(since, call.deadline - call.timeout)
 
     def give_up(self, call: Request) -> None:
-        """Stop tracking `call`, because the application no longer waits for its result. If it was
-        sent, it may still be applied.
+        """Stop tracking `call`, because the application no longer waits for its result. A write
+        that was sent may still be applied.
         """
         self.calls.pop(call, None)
         if isinstance(call, CommandCall) and call.session is not None:

@@ -31,7 +31,6 @@ class RetryQueue:
         heapq.heappush(self._calls, (now + pause, self._added, call))
 
     def next_at(self) -> float:
-        """Return the time of the next retry, or infinity if there is none."""
         return self._calls[0][0] if self._calls else float("inf")
 
     def due(self, now: float) -> Iterator[Request]:

@@ -42,7 +42,7 @@ class ClientSession:
         self._window = window
         self._next = 1
         self._low = 1
-        """A lower bound of `acknowledged_below`. Reading that property brings it up to date."""
+        """A lower bound of `acknowledged_below`. Reading that property updates the bound."""
         self._waiting: set[int] = set()
 
     @property

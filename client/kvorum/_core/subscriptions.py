@@ -42,7 +42,7 @@ class Reader:
 
     def __init__(self) -> None:
         self.event_of: Callable[[WatchEvent], Event] = event_of
-        """A client with a namespace and the server's gateway replace this conversion."""
+        """`NamespacedCaller` and the server's gateway replace this conversion."""
         self.feeds: tuple[Feed, ...] = ()
         self.events: deque[tuple[Feed, Event, int]] = deque()
         """The received events with their sizes in bytes, until they move to `taken`."""
@@ -223,7 +223,7 @@ class NodeFeeds:
 
     def apply_progress(self, feed: Feed) -> None:
         """Advance `feed` to the latest progress notification. Call this before reading
-        `feed.revision` or `feed.received_at`.
+        `feed.revision` or `feed.received_at`, which may otherwise be outdated.
         """
         # Feeds are updated here and not when a notification arrives, so that the cost of a
         # notification does not grow with the number of feeds.

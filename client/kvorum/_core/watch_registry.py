@@ -58,13 +58,13 @@ OPENING_SECONDS = 0.250
 AVOID_SECONDS = 5.0
 """How long the client avoids sending watches to a node after its watch stream broke.
 
-If a node rejects a watch request, the client avoids it for a random fraction of this time.
+If a node rejects a watch request, the client avoids the node for a random fraction of this time.
 """
 IDLE_STREAM_SECONDS = 30.0
 """How long an unused stream stays open for the next watch."""
 FREQUENT_WAIT_SECONDS = 1.0
-"""The watch of a lock or another recipe prefers the leader, which has each event first, if it
-starts within this time after the client's previous such watch.
+"""The watch of a lock or another recipe prefers the leader, which has each event first, if the
+watch starts within this time after the client's previous such watch.
 """
 ASSIGN_SECONDS = 0.050
 """The interval between attempts to assign the waiting feeds."""
@@ -189,8 +189,8 @@ class WatchRegistry:
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
-        """Return the revision of each group from which a new watch misses no event. It may repeat
-        events that the application has received.
+        """Return the revision of each group from which a new watch misses no event. That watch may
+        repeat events that the application has received.
         """
         self._apply_progress(reader)
         places = {feed.group: feed.revision for feed in reader.feeds}

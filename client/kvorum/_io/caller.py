@@ -1,7 +1,7 @@
 """Send requests to the cluster and wait for the responses. The client's methods build on this.
 
 Cancelling a task stops the retries of its request. The cluster may have stored the result of a
-cancelled write. A later write of the session acknowledges that result, so it can be discarded.
+cancelled write. A later write of the session acknowledges the result, which is then discarded.
 """
 
 import asyncio
@@ -235,7 +235,7 @@ class Caller:
         self, route: Route, command: Submission, decoder: Decoder[T]
     ) -> "asyncio.Future[T] | None":
         """Send an idempotent command that outlives the calling task, and return its future, or None
-        if the client is closed or overloaded. Closing the client waits briefly for it.
+        if the client is closed or overloaded. Closing the client waits briefly for the response.
 
         Errors are ignored, so use this only for cleanup that the cluster would eventually do
         itself.
@@ -249,7 +249,7 @@ class Caller:
         return future
 
     def query_and_forget(self, route: Route, query: Query, decoder: Decoder[T]) -> None:
-        """Send `query` in the background without waiting, and ignore its result and any error."""
+        """Send `query` in the background, and ignore its result and any error."""
         with contextlib.suppress(KvorumError):  # the client is closed or has too many pending calls
             self._keep_in_background(self.start_query(route, query, decoder, None)[1])
 

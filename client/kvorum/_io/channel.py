@@ -213,8 +213,8 @@ async def responses(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the responses of a streaming call, such as `Cluster/Backup`.
 
-    Little data is buffered ahead of the consumer. The caller must close the generator. Raises
-    `StreamBroken`, or `LimitExceeded` if `message` is too large.
+    Little data is buffered ahead of the consumer. The caller must close the generator to release
+    its connection. Raises `StreamBroken`, or `LimitExceeded` if `message` is too large.
     """
     if len(message) > MESSAGE_BYTES_MAX:
         raise LimitExceeded(

@@ -1,7 +1,7 @@
 """The connections of a client, created by its first call on the running event loop.
 
 A child process must not write to its parent's connections, so a client that has connected is
-unusable in a child. The blocking client replaces it there (see `_blocking`).
+unusable in a child. The blocking client creates a new `AsyncClient` there (see `_blocking`).
 """
 
 import asyncio

@@ -344,7 +344,7 @@ def login_of(
     in `environment`. A `user` without a password also gets the password from `environment`. Return
     None if there are no credentials.
 
-    Raises InvalidRequest if they are incomplete, contradictory or unreadable.
+    Raise `InvalidRequest` if the credentials are incomplete, contradictory or unreadable.
     """
     if user == "":
         raise InvalidRequest("user is empty; give a name, or omit it to use the certificate's user")

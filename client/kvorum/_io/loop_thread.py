@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 WAIT_SECONDS = 0.5
 """How often a waiting thread wakes up to run signal handlers. On Windows, a signal never interrupts
-a wait. On other systems, it does not if it arrives just before the wait.
+a wait. On other systems, a wait misses a signal that arrives just before the wait starts.
 """
 
 Work = Callable[[], Coroutine[Any, Any, T]]
@@ -92,7 +92,7 @@ class LoopCall(Generic[T]):
         return task
 
     def abandon(self) -> None:
-        """Cancel `work`, or run `undo` if it has finished. Idempotent."""
+        """Cancel `work`, or run `undo` if `work` has finished. Idempotent."""
         if self._is_abandoned:
             return
         self._is_abandoned = True
@@ -281,8 +281,8 @@ class LoopThread:
     def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
         """Run `work` in the loop's thread, and return its result.
 
-        On an interrupt, cancel `work`, or run `undo` if it has finished, and wait until that
-        completes. A second interrupt ends the wait.
+        On an interrupt, cancel `work`, or run `undo` if `work` has finished, and wait for this
+        cleanup. A second interrupt ends the wait.
         """
         self._check()
         call = self.call(work, undo)

@@ -17,7 +17,7 @@ MADV_WIPEONFORK = 18
 
 
 def _wiped_on_fork() -> memoryview | None:
-    """Return an integer cell that the kernel zeroes in a forked child, if it can do that."""
+    """Return an integer cell that the kernel zeroes in a forked child, or None if unsupported."""
     if sys.platform == "linux":
         with suppress(OSError):
             page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE)
@@ -27,7 +27,7 @@ def _wiped_on_fork() -> memoryview | None:
 
 
 _generation = 0
-"""Added to the process id. Each fork that runs Python's hooks raises it by more than any id."""
+"""Added to the process id. Grows by more than any id with each fork that runs Python's hooks."""
 _cached = _wiped_on_fork()
 """A cell with the result of `current_process`, or 0. Every read of a `View` calls that function,
 and a system call would cost more than the read itself.

@@ -54,7 +54,7 @@ The leader can then process these requests while the application creates more. O
 and the client would each be idle half of the time.
 """
 SHUTDOWN_SECONDS = 0.1
-"""How long a pump opens no connection after `Pump._wind_down`, which gives the reason."""
+"""How long a pump opens no connection after `Pump._wind_down`, in case the loop is closing."""
 CLOSING_SECONDS = 0.5
 """How long a client that is ending waits for its last requests, such as revocations."""
 STALL_SECONDS = 0.25
@@ -114,7 +114,7 @@ class FrameQueue:
 
     def __init__(self, link: Link, connection: DirectStream | None = None) -> None:
         self._link = link
-        # If this is not None, `put` can send a frame through it without the writer task.
+        # A direct connection lets `put` send a frame without the writer task.
         self._connection = connection
         self._frames: deque[bytes] = deque()
         self._size = 0

@@ -13,7 +13,7 @@ PAUSE_SECONDS = 0.1
 class CircuitBreaker:
     """Treats a partition as unavailable from `trip` until it responds to a background probe.
 
-    The probes use keys under `prefix`. It must not contain a tag, because every partition needs
+    The probes use keys under `prefix`, which must not contain a tag, because every partition needs
     such a key. The probes end when `client` is closed.
     """
 

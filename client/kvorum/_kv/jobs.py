@@ -14,8 +14,8 @@ class Completion:
     keys: tuple[bytes, ...]
     """The job's keys, which a transaction deletes in this order."""
     needs_commit: bool = False
-    """Whether every error of a transaction returns the job. This requires the queue's retry
-    options, because without them a job that always fails would block its queue.
+    """Whether every error of a transaction returns the job to its queue. Set only if the queue has
+    retry options, because without them a job that always fails would block the queue.
     """
     transactions: int = 0
     """How many have committed or may commit. Unless this is 0, the exit of the job's `with` block

@@ -226,8 +226,8 @@ class Lease:
 
     def _loss(self) -> str | None:
         """Return the reason if the process has forked or a part has outlived its TTL, or None."""
-        # `overdue` detects a fork too, but only for a part. With several partitions, an open lease
-        # has no parts until its first key is written.
+        # `LeaseKeeper.overdue` detects a fork too, but only for a part. With several partitions, an
+        # open lease has no parts until its first key is written.
         if self._is_open and self._leases.caller.connections.is_inherited:
             return INHERITED
         overdue = map(self._leases.overdue, tuple(self._parts.values()))
