@@ -10,14 +10,12 @@ import time
 from functools import partial
 
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-"""The id of a monotonic clock that keeps counting during system suspend.
-
-This is CLOCK_BOOTTIME on Linux and CLOCK_MONOTONIC on macOS. It is None on Windows, where
-``time.monotonic`` already includes suspend time.
+"""CLOCK_BOOTTIME on Linux and CLOCK_MONOTONIC on macOS. None on Windows, where ``time.monotonic``
+already includes suspend time.
 """
 _monotonic = partial(time.monotonic)  # freezegun would find and replace a plain alias
 
 
 def boot_time() -> float:
-    """Return monotonic seconds from an arbitrary origin, including time spent suspended."""
+    """Return monotonic seconds from an arbitrary origin."""
     return _monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)

@@ -10,9 +10,9 @@
     lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)
                [owner (8)  [remaining (8)]]
 
-Sizes are in bytes, and integers are big-endian. ``ending`` and ``private`` mark ending and
-private leases. ``owner`` is the numeric id of the lease's user. ``remaining`` is the time until
-the lease expires in milliseconds, or 0 for its full TTL. Only archives have this field.
+Sizes are in bytes, and integers are big-endian. ``ending`` and ``private`` are booleans. ``owner``
+is the numeric id of the lease's user. ``remaining`` is the time until the lease expires in
+milliseconds, or 0 for its full TTL. Only archives have this field.
 
 The file starts with one HEADER block (a ``BackupHeader``). Each group then has one GROUP block
 (a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks. A LEASES or ITEMS
@@ -45,9 +45,8 @@ from kvorum_proto.backup_pb2 import BackupCount, BackupGroup, BackupHeader, Back
 Parsed = TypeVar("Parsed", bound=Message)
 
 FORMAT = 2
-"""The version number of the backup file format. Increment it whenever the format changes.
-
-A golden file in the tests detects accidental changes to the format.
+"""Increment this when the format changes, so that older releases reject the file. A golden file in
+the tests detects accidental changes.
 """
 
 MAGIC = b"\x93KVORUM\n"

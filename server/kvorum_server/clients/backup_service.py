@@ -47,9 +47,9 @@ class BackupService:
     - `header` returns the backup header that describes the cluster, or None if the node has not
       joined a cluster.
     - `view` returns a read-only snapshot of a partition, or None if this node has no usable replica
-      of it. It is never called during a turn.
+      of that partition. `view` is never called during a turn.
     - `complete` is called with the partition's number when the client confirms that it has saved
-      the backup. If no confirmation is expected, it is called when all data has been sent.
+      the backup. If no confirmation is expected, `complete` is called when all data has been sent.
     - `fail` stops the node after an unexpected exception.
     - `recheck` returns an error if the caller's access was revoked.
     """

@@ -33,7 +33,7 @@ from kvorum_server.gateway.statuses import PERMISSION_DENIED, Failure
 from kvorum_server.gateway.subscription import EventBatch, EventEncoder
 
 DEFAULT_TTL_SECONDS: Final = 60
-"""The TTL of the lease that is created for a request without one. It is never renewed."""
+"""The TTL of the lease that is created for a request without one, and never renewed."""
 
 
 def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
@@ -161,7 +161,7 @@ class WaitQueues:
 
     def _check_access(self, context: Context, key: bytes) -> None:
         if not self._has_access(context, key):
-            # Invalid credentials get their own error, which this call raises.
+            # Invalid credentials get their own error, which `check_credentials` raises.
             context.backend.check_credentials("v3lockpb.Lock/Lock")
             raise EtcdError(PERMISSION_DENIED)
 
@@ -173,7 +173,7 @@ class WaitQueues:
                     await self._leave(context, joined)
                     return
             # The user can no longer delete the key, which would block the queue until its lease
-            # ends. Delete it as the rescue user, which has all permissions.
+            # ends. Delete the key as the rescue user, which has all permissions.
             backend = context.backend.as_user(RESCUE)
             rescue = Context(context.exchange, backend, context.keyspace, has_deadline=False)
             await self._leave(rescue, joined)

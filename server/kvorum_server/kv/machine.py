@@ -487,7 +487,7 @@ class KvMachine:
         is_locked = False
         try:
             # `must_yield` means that an earlier request waits for the same keys. The handler of a
-            # prepare or decide checks it later, once the command is known not to be a retry.
+            # prepare or decide checks the flag later, once the command is known not to be a retry.
             if must_yield and arm in PLAIN_WRITES:
                 raise yielded()
             if submission.HasField("within"):
@@ -582,7 +582,7 @@ class KvMachine:
         versions = self._versions
         revision = compact.revision
         result = Result()
-        # Hidden revisions exist only from feature level 7. Below it, every mode deletes.
+        # Hidden revisions exist only from feature level 7. At lower levels, every mode deletes.
         mode = compact.mode if versions.timeline.records_sizes else Compact.DELETE
         result.compact.revision = versions.revision
         if mode == Compact.DELETE_HIDDEN:
@@ -781,7 +781,6 @@ class KvMachine:
         return self._leases.lag_ms
 
     def owners(self) -> set[int]:
-        """Return the numeric ids of the users that own a client session or a lease."""
         return {*self._sessions.owners.by_user, *self._leases.users()}
 
     def release_commands(self, users: set[int], kept: set[int], count_max: int) -> list[Submission]:

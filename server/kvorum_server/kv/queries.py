@@ -4,9 +4,9 @@ Queries read the applied state after its rows are written to the engine. Single 
 leases are returned immediately. A range becomes a ``RangeScan``, which reads a large range in
 several steps so that it does not block the event loop.
 
-``history`` and ``scan`` implement past revisions and pagination. A query has already been
-authorized by ``replica/requests.py``, and has waited for its read round, if any, in
-``replica/reads.py``.
+``versions/history.py`` and ``versions/scan.py`` implement past revisions and pagination. A query
+has already been authorized by ``replica/requests.py``, and has waited for its read round, if any,
+in ``replica/reads.py``.
 """
 
 from itertools import islice
@@ -89,8 +89,8 @@ class Queries:
         self._config = config
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
-        """Return the result of `query`, or a RunningScan if its range needs several steps. Raise
-        Rejection if it is rejected.
+        """Return the result of `query`, or a RunningScan if its range needs several steps. May
+        raise Rejection.
         """
         arm = query.WhichOneof("query")
         if query.consistency == Query.STALE:
@@ -148,11 +148,12 @@ class Queries:
 
     def _check_old_locks(self, kind: str | None, query: Query) -> None:
         """Raise LOCKED if the stale read `query` covers a write lock that is older than the
-        staleness that it allows.
+        allowed staleness.
         """
-        # `query.asked_at` is the current time minus the allowed staleness, so the result must
-        # include all writes committed by then. A transaction that already held its locks then may
-        # have committed in another partition. A transaction with newer locks cannot have.
+        # `replica/requests.py` has set `query.asked_at` to the current time minus the allowed
+        # staleness, so the result must include all writes committed by then. A transaction that
+        # already held its locks then may have committed in another partition. A transaction with
+        # newer locks cannot have.
         if kind == "get" and not query.get.revision:
             self._locks.check_read(query.get.key, query.asked_at)
         elif kind == "range" and not (query.range.revision or query.range.ignores_locks):

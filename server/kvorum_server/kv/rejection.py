@@ -2,8 +2,8 @@
 
 A rejection is an ordinary result. For an applied command, it depends only on replicated state, and
 is stored for retries like any other result. Inside the state machine, a rejection is an exception,
-so that a txn can abort in any operation. The module ``machine`` converts it to a Result. Any other
-exception is a bug and stops the node.
+so that a txn can abort in any operation. The module ``machine`` converts the rejection to a
+Result. Any other exception is a bug and stops the node.
 
 Replicas compare hashes of their stored data, which includes the messages of rejected commands. A
 message must therefore be identical on replicas that run different releases. New wording may be used
@@ -45,9 +45,7 @@ class Rejection(Exception):
         return Result(error=self.error)
 
     def stored_result(self, level: int) -> bytes:
-        """Return the encoded Result in the wording of the entry's `level`, identical on all
-        replicas.
-        """
+        """Return the encoded Result in the wording of the entry's `level`."""
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:
             result.error.message = self._legacy_message

@@ -175,7 +175,6 @@ def owner_in(row: bytes, end: int) -> int:
 
 
 def encoded_owner(owner: int) -> bytes:
-    """Return the last field of a session or lease row, which is empty without an owner."""
     return OWNER.pack(owner) if owner else b""
 
 

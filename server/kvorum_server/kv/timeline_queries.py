@@ -139,7 +139,7 @@ class TimelineQueries:
         """
         result = Result()
         answer = result.time
-        # After the clock has stepped back, recorded times may be up to STEP_US_MAX ahead of it.
+        # Recorded times may be up to STEP_US_MAX ahead of a clock that has stepped back.
         now_us = query.now_us + STEP_US_MAX
         answer.now_us = query.now_us
         runs = list(self._runs())

@@ -52,7 +52,7 @@ TXN_TOTAL_FACTOR = 8
 
 QUERY_KEYS_MAX = 16_384
 """The limit on the keys and ranges in a query that validates or reserves them. A higher
-``transaction_keys_max`` overrides it.
+``transaction_keys_max`` overrides this limit.
 """
 VALIDATED_READS_MAX = 1 << 18
 """The single keys that a ``validate`` query may list as read, in addition to ``QUERY_KEYS_MAX``: as
@@ -358,7 +358,10 @@ class Admission:
 
 
 def check_command_lengths(submission: Submission, config: Config) -> Error | None:
-    """Return an error if a list in `submission` is too long. Call this before iterating over it."""
+    """Return an error if a list in `submission` is too long.
+
+    Call this before iterating over the lists, because a huge list would stall the node.
+    """
     arm = submission.WhichOneof("command")
     try:
         if arm == "txn":
@@ -377,7 +380,7 @@ def check_command_lengths(submission: Submission, config: Config) -> Error | Non
 
 
 def check_query_lengths(query: Query, config: Config) -> Error | None:
-    """Return an error if a list in `query` is too long. Call this before iterating over it."""
+    """Like ``check_command_lengths``, for a query."""
     arm = query.WhichOneof("query")
     try:
         if arm == "txn":
@@ -546,7 +549,6 @@ def _add(put: set[_Keys], keys: _Keys, deleted: _Ranges) -> None:
 
 
 def _overlaps(start: bytes, range_end: bytes, keys: _Keys) -> bool:
-    """Return whether [`start`, `range_end`) overlaps `keys`, an inclusive (first, last) pair."""
     first, last = keys
     if not range_end:
         return first <= start <= last

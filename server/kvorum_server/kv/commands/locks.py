@@ -2,7 +2,7 @@
 
 A prepared transaction holds an *exclusive* lock on every key that it will write and a *shared* lock
 on every key and range that it has read. A sequential put locks every key that it may create. Its
-suffix is assigned only at the commit, so it can share that lock with other sequential puts.
+suffix is assigned only at the commit, so the put can share that lock with other sequential puts.
 
 Locks block not only other transactions, but also plain puts and gets. A conflicting command is
 rejected as LOCKED instead of waiting, so deadlocks are impossible. A query holds no locks, and may
@@ -64,7 +64,7 @@ class LockTable:
     def __init__(self, versions: Versions) -> None:
         self._versions = versions
         self.held: dict[bytes, TransactionPart] = {}
-        """The keys and ranges that each transaction has locked. Empty if there are no locks."""
+        """The keys and ranges that each transaction has locked."""
         self._since: dict[bytes, int] = {}
         """The log time at which each transaction acquired its locks, oldest first."""
         self._writers: dict[bytes, bytes] = {}
@@ -151,7 +151,7 @@ class LockTable:
         # Unlike `may_read`, this cannot ignore locks acquired after the read started. Suppose that
         # a transaction locks key A here and commits in another partition. Its client then writes
         # key B, before A is updated here. A range read would return the new B with the old A. To
-        # keep range reads from starving, `lock_queue.py` gives them priority instead.
+        # keep range reads from starving, `transactions/lock_queue.py` gives them priority instead.
         if self._appenders(start, range_end):
             return False
         return not any(is_in_range(key, start, range_end) for key in self._writers)

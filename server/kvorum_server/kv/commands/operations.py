@@ -48,7 +48,7 @@ _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 
 class Operations:
-    """Executes the operations. It checks the locks, and the caller commits the revision."""
+    """Checks the locks and executes the operations. The caller commits the revision."""
 
     __slots__ = ("_history", "_leases", "_locks", "_overlay", "_sweep", "_versions")
 
@@ -314,8 +314,8 @@ class Operations:
     # --- Reading inside a transaction ---
 
     def check_compare(self, compare: Compare) -> None:
-        # The transaction may have committed in another partition without its writes being applied
-        # here yet. The stored value of a locked key may therefore be out of date.
+        # The stored value of a locked key may be out of date, because the transaction that holds
+        # the lock may already have committed in another partition.
         if self._locks.held:
             self._locks.check_read_range(compare.key, compare.range_end)
 

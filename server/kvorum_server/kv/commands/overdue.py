@@ -43,7 +43,7 @@ class OverdueKeys:
             identity = self._overdue_lease(key, leases.stamp)
             if identity:
                 # A locked key cannot be deleted yet. Ending its lease keeps later transactions from
-                # locking it again to read it (see `Intents.check_leases`).
+                # locking the key again for a read (see `Intents.check_leases`).
                 leases.end(identity)
                 if self._locks.may_write(key):
                     deleted += versions.delete(key)

@@ -60,9 +60,7 @@ def sweep_keys_max(config: Config) -> int:
 
 
 def key_weight(version: bytes) -> int:
-    """Return how many keys `version` counts as, because a large value takes longer to read. The
-    result is at most ``STEPS_MAX``.
-    """
+    """Return how many keys `version` counts as, because a large value takes longer to read."""
     if len(version) < LARGE_VERSION_BYTES:
         return 1
     return min((len(version) - VERSION.size) // BYTES_PER_KEY, STEPS_MAX)
@@ -77,7 +75,7 @@ def too_large() -> Rejection:
 
 
 def spend_old_bytes(budget: Budget, size: int) -> None:
-    """Count `size` bytes towards ``OLD_BYTES_MAX``, and raise Rejection beyond it."""
+    """Count `size` bytes towards ``OLD_BYTES_MAX``, and raise Rejection beyond that limit."""
     budget.old_bytes += size
     if budget.old_bytes > OLD_BYTES_MAX:
         raise Rejection(
@@ -126,7 +124,7 @@ class Sweep:
 
     def delete_range(self, delete: DeleteRange, budget: Budget) -> int:
         """Start deleting a range, and return its number of keys. Raise Rejection, without any
-        change, if it exceeds `budget`.
+        change, if the range exceeds `budget`.
         """
         query = Range(key=delete.key, range_end=delete.range_end)
         keys_left = budget.step_keys_left if self.has_own_budget else budget.keys_left
@@ -199,7 +197,7 @@ class Sweep:
         return any(is_in_range(key, delete.key, delete.range_end) for delete in deletes)
 
     def drop_empty_ranges(self) -> None:
-        """Unschedule the ranges that have no keys left, because every step must delete one."""
+        """Unschedule the ranges that have no keys left, because every step must delete a key."""
         commands = self.pending[:]
         self.pending.clear()
         for command in commands:

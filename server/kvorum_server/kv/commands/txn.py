@@ -153,9 +153,9 @@ class TxnExecution:
                 raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        # Duplicate writes to keys that the command names are rejected before it enters the log. A
-        # check is needed here only after an operation whose keys were unknown then: a lease
-        # revocation, or a sequential put (which appends the revision to its key).
+        # `Admission` has rejected duplicate writes to the keys that the command names. A check is
+        # needed here only after an operation whose keys were unknown then: a lease revocation or a
+        # sequential put.
         if self._has_unnamed_keys:
             self._operations.check_written(key)
 

@@ -16,7 +16,7 @@ class DeadlineHeap:
 
     An entry may be earlier than its lease's deadline, and duplicates and the entries of deleted
     leases accumulate. ``clean`` drops them: it starts a new heap and moves the valid entries there.
-    Until it has finished, both heaps are searched.
+    Until the cleaning has finished, both heaps are searched.
     """
 
     __slots__ = ("_excess_max", "_heap", "_leases", "_moved", "_old")
@@ -41,7 +41,7 @@ class DeadlineHeap:
     def pop(self, log_time: int) -> int | None:
         """Remove the earliest entry and return its id, unless it is later than `log_time`.
 
-        If that lease exists, the caller must push it again.
+        If that lease exists, the caller must push it again, or the lease would never expire.
         """
         heap = self._heap
         if self._old and (not heap or self._old[0] < heap[0]):
@@ -61,7 +61,7 @@ class DeadlineHeap:
                 return
             self._old = self._heap
             self._heap = []
-            # Cleaning outpaces the pushes, so the heap at most doubles before it has finished.
+            # Cleaning outpaces the pushes, so the heap at most doubles during a cleaning.
             self._excess_max = 2 * len(self._old)
         for _ in range(min(count, len(self._old))):
             # Removing the last item of the list keeps the rest a heap.

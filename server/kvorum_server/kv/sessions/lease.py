@@ -326,8 +326,8 @@ class LeaseTable:
             )
         if not self.user_leases_max:
             return
-        # The key leaves the lease `replaced`. If that is a private lease of this user, it ends, so
-        # the user's count is unchanged.
+        # The key leaves the lease `replaced`. A private lease of this user then ends, so the
+        # user's count is unchanged.
         old = self.find(replaced)
         is_refresh = old is not None and old.is_private and old.owner == self.user
         owned = self.owners.count(self.user) + self._reserved_ttls.get(self.user, 0)
@@ -491,7 +491,7 @@ class LeaseTable:
     def above(self, identity: int) -> Iterator[tuple[int, LeaseState]]:
         """Yield the leases with ids above `identity`, in id order.
 
-        Do not call while a log entry is being applied.
+        Do not call while an entry is being applied: the rows are stale until ``finish_entry``.
         """
         # The ids in row keys are unsigned.
         identity = max(0, identity)
@@ -579,7 +579,7 @@ class LeaseTable:
         else:
             self._leases[identity] = lease
             # A renewal does not update the heap, so a heap entry may be earlier than its lease's
-            # deadline. The method `due` corrects such an entry when it pops it.
+            # deadline. The method `due` pops and corrects such an entry.
             if before is None or was_postponed or lease.deadline < before.deadline:
                 self._heap.push(lease.deadline, identity)
 

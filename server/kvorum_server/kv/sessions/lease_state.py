@@ -13,7 +13,7 @@ class LeaseState(NamedTuple):
     is_ending: bool
     """Whether the lease has expired or was revoked. It exists until all its keys are deleted."""
     is_private: bool
-    """Whether the server created the lease for a put with a TTL. It is deleted with that key."""
+    """Whether the server created the lease for a put with a TTL. The lease ends with its key."""
     keys: int
     """The number of attached keys. It is not stored in the lease's row."""
     owner: int = 0

@@ -97,7 +97,7 @@ class Session:
         """
         self.last_index = 0
         self.last_stamp = 0
-        """The log time of the last entry that used the session. ``last_index`` is its index."""
+        """The index and the log time of the last entry that used the session."""
         self.acknowledged_below = 1
         self.results: dict[int, bytes] = {}
         self.result_bytes = 0

@@ -46,7 +46,6 @@ class TtlIndex:
         self._stored: dict[int, LeaseState | None] = {}
         """The state of each changed lease before the entry."""
         self._loaded: dict[int, LeaseState] = {}
-        """The leases that ``load`` has cached."""
         self._first = self._deadline_prefix
         """No deadline row has a lower key. Scans start here, to skip the engine's tombstones."""
         self._first_exists = False

@@ -69,7 +69,7 @@ class Decisions:
                 self._backlog.add(number, group)
         self._oldest_completed = 0
         """A lower bound on the ``not_after`` of the completed records, so that the leader need not
-        search for expired ones at every tick. It differs between replicas.
+        search for expired ones at every tick. The bound differs between replicas.
         """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
