@@ -75,7 +75,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
 
     @contextmanager
     def _client_for(self, stored: bytes | None) -> Iterator[Client]:
-        """Yield the client for calls on the key `stored`, or on all partitions if it is None."""
+        """Yield the client for calls on the key `stored`, or on all partitions for None."""
         client = self.client._local()
         breaker = self._breaker
         # A forked child needs a new breaker, because the parent's probes do not run in the child.
@@ -160,7 +160,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     # --- Moving window ---
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        """Record a hit if the last `expiry` seconds have capacity. Return whether they do."""
+        """Record a hit unless it would exceed `limit`, and return whether it was recorded."""
         stored = _stored(key, "moving")
         with self._client_for(stored) as client:
             hit = partial(self._windows_of(client).hit, stored, expiry, amount, limit)

@@ -197,8 +197,7 @@ class Coordinator:
         if response == COMMITTED:
             self.phase = Phase.FINISHED
         elif self.phase is Phase.SETTLE:
-            # The primary group knows of no commit, but its record of a commit may have expired,
-            # for example while this machine was suspended. The phase CONFIRM checks for that.
+            # The record of a commit may have expired, for example while this machine was suspended.
             self.phase = Phase.CONFIRM
         elif response == ABORTED:
             self.phase = Phase.FINISHED

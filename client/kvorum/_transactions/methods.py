@@ -41,7 +41,7 @@ T = TypeVar("T")
 ATTEMPTS_MAX = 100
 READ_FAILURES_MAX = 3
 """The number of consecutive failed attempts after which a read-only transaction locks its keys
-before reading them, unless it is already making writers wait through a `Reservation`.
+before reading them; see `early_locks.py`.
 """
 
 Outcome: TypeAlias = Literal["committed", "aborted", "pending", "unknown"]

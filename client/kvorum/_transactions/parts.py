@@ -298,7 +298,7 @@ class Parts:
         for put in appends:
             part = part_of(table.group_of(put.key))
             part.writes.add(put=put)
-            # Set `shares_appends` if the cluster supports it, which `shares_suffix` implies.
+            # A cluster that supports `shares_suffix` also supports `shares_appends`.
             part.shares_appends |= put.shares_suffix
         return dict(sorted(parts.items()))
 

@@ -26,7 +26,8 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 class Reservation:
     """A reservation of the keys in `parts`. Each group grants reservations in order of arrival.
 
-    The caller must call `release` when the transaction has ended.
+    The caller must call `release` when the transaction has ended, or other transactions wait until
+    the reservation expires.
     """
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
@@ -36,9 +37,7 @@ class Reservation:
         self._granted: set[int] = set()
         self._renewed_at = asyncio.get_running_loop().time()
         self.ticket = caller.environment.randomness.randbytes(TICKET_BYTES)
-        """The random id of this reservation. A transaction includes these bytes in its own id, so
-        that nodes let it use the reserved keys.
-        """
+        """Nodes let a transaction use the reserved keys if its id includes these bytes."""
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
         return self._parts == _keys_only(parts)

@@ -37,7 +37,7 @@ itself by writing a reserved key outside the transaction.
 
 
 class Retries:
-    """Schedules the retries of one transaction. Call `close` after the last attempt."""
+    """Schedules the retries of one transaction. `close` releases its reservation."""
 
     def __init__(self, caller: Caller, timeout: float, *, may_reserve: bool = True) -> None:
         self.budget = CommitBudget(timeout)
@@ -55,7 +55,6 @@ class Retries:
 
     @property
     def ticket(self) -> bytes:
-        """The id of the current reservation, or empty if there is none."""
         return b"" if self._reservation is None else self._reservation.ticket
 
     @property

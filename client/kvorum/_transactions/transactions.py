@@ -375,8 +375,8 @@ class Transaction:
             value: The value.
             lease: A `Lease` or a lease id. The key is deleted when the lease ends.
             ttl: Delete the key this many seconds after the commit.
-            keep_ttl: True keeps the key's current lease or TTL, and False removes it. By default it
-                is removed, with a warning if the transaction has read the key.
+            keep_ttl: True keeps the key's current lease or TTL, and False removes it. The default
+                acts like False, but warns if the transaction has read the key with a lease or TTL.
 
         Raises:
             InvalidRequest: The key is reserved, or the transaction has ended.
@@ -577,7 +577,7 @@ class Transaction:
             raise
         for completion in self._completions:
             completion.is_committed = True
-        for completion in self._returned:  # this attempt may have chosen not to finish them
+        for completion in self._returned:  # jobs that this attempt may have chosen not to finish
             completion.failure = None
 
     def _return_jobs(self, error: BaseException) -> None:
@@ -707,7 +707,7 @@ class Transaction:
             )
 
     async def _grant_leases(self, table: RoutingTable, seconds: float) -> None:
-        """Grant each put's `Lease` in the partition of its key, unless it already exists there."""
+        """Grant each put's `Lease` in the partition of its key, unless the lease exists there."""
         try:
             for key, write in self._parts.writes.items():
                 if isinstance(write, Put):
@@ -716,7 +716,7 @@ class Transaction:
             raise Unavailable(f"could not grant a lease; nothing was written: {error}") from error
 
     async def _validate(self, parts: dict[int, TransactionPart], deadline: float) -> None:
-        """Raise `Conflict` if a read has changed, or `Locked` if a transaction has locked it."""
+        """Raise `Conflict` if a read has changed, or `Locked` if one of its keys is locked."""
         calls = []
         seconds = max(0.0, deadline - asyncio.get_running_loop().time())
         for group, part in parts.items():

@@ -85,7 +85,7 @@ class TypedItem(Generic[T]):
 
     @cached_property
     def value(self) -> T:
-        """The decoded value. It is decoded on the first access.
+        """The value, which is decoded on the first access.
 
         Raises:
             DecodeError: The codec cannot decode the stored value.

@@ -58,8 +58,8 @@ class TransactionInfo:
         primary: The group that decides the outcome.
         groups: The groups that hold its locks or have not yet received the outcome.
         locks: The number of locked keys and ranges.
-        remaining: The seconds until it is aborted, unless its client commits it; 0 once the outcome
-            is decided.
+        remaining: The seconds until the transaction is aborted, unless its client commits; 0 once
+            the outcome is decided.
     """
 
     id: str

@@ -37,8 +37,8 @@ class ExpectedMember:
     Part of `Membership`; users do not construct it.
 
     Attributes:
-        learner: Whether it will have no vote until it is promoted.
-        replaces: The name of the member that it replaces; empty if there is none.
+        learner: Whether the node will have no vote until it is promoted.
+        replaces: The name of the member that the node replaces; empty if there is none.
     """
 
     name: str

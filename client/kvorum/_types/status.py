@@ -128,7 +128,7 @@ class GroupStatus:
     """Whether the latest consistency check found replicas of this group whose data differs."""
     compared_index: int = 0
     """The latest log index at which a consistency check found identical data on a majority of the
-    voters, or 0 if there is none. A replica updates it only while it leads.
+    voters, or 0 if there is none. A replica updates this field only while it leads.
     """
     compared_log_time_ms: int = 0
     """The value of `log_time_ms` at `compared_index`."""
@@ -334,7 +334,7 @@ class NodeStatus:
     """The limits and their use; empty before release 0.5."""
     archive_lag_seconds: float | None = None
     """The age of the newest state that `kvorum backup follow` saved; None without an archive. With
-    several archives, it describes the one that has missed the most intervals.
+    several archives, this field describes the one that has missed the most intervals.
     """
     archive_interval_seconds: float = 0.0
     """The `--interval` of the archive that `archive_lag_seconds` describes."""

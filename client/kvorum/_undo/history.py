@@ -28,7 +28,7 @@ INCOMPLETE = (
 )
 
 Change = tuple[int, HistoryEvent]
-"""A change with its group."""
+"""The integer is the group of the change."""
 
 
 class Span(NamedTuple):
@@ -302,7 +302,7 @@ class _BulkCollector:
     reaches `BULK_KEYS_MIN`. A smaller bulk is output as its single changes.
 
     Concurrent writers interleave, so several bulks can grow at the same time. The output waits for
-    the bulk of the newest pending change to be complete, which keeps it in order.
+    the bulk of the newest pending change to be complete, so that the entries stay in order.
     """
 
     def __init__(self) -> None:
@@ -335,8 +335,8 @@ class _BulkCollector:
     def _may_join(self, bulk: Bulk, write: list[HistoryEvent]) -> bool:
         if bulk.is_complete(write[0].time_us, self._position):
             return False
-        # Joining moves the write up to the bulk's position. It must not meet or pass a newer change
-        # of the same key there, because the changes of each key must stay in order.
+        # Joining moves the write up to the bulk's position. The write must not meet or pass a newer
+        # change of the same key, because the changes of each key must stay in order.
         return all(self._listed_at.get(change.item.key, -1) < bulk.position for change in write)
 
     def pop_complete(self, time_us: int) -> Iterator[Event | Bulk]:

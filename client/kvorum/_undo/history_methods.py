@@ -56,8 +56,8 @@ class HistoryMethods(KeyValue):
                 of lease expiries (`"(expired)"`).
             limit: The maximum number of events; 0 means no limit.
             from_backup: Search this archive instead of the cluster: a directory or
-                `s3://BUCKET/PREFIX`. Give `since` or `until` to read less of it. If it lacks a part
-                of that period, a `UserWarning` is issued.
+                `s3://BUCKET/PREFIX`. Give `since` or `until` to read less data. If the archive
+                lacks a part of that period, a `UserWarning` is issued.
             timeout: The longest time to wait for the search to advance, in seconds.
 
         Returns:

@@ -117,7 +117,7 @@ class _Target:
 
     async def check_mistake(self) -> None:
         """Warn if the target is itself the last change of a selected key. The user probably named
-        the change to undo, but a revert to that point keeps it.
+        the change to undo, but a revert to that point keeps the change.
         """
         async for change in changes_between(self.timeline, self.time_us - 1, self.time_us):
             if self._distance(change) == 0 and change.item.key in self.selection:
@@ -132,7 +132,7 @@ class _Target:
         """Warn if the target splits a `_series` of writes. `keys` are the keys to revert."""
         timeline = self.timeline
         end_us = self.time_us
-        # Each series that the revert undoes right after the target may have started before it.
+        # Each series that the revert undoes right after the target may have started earlier.
         bursts = {
             _series(change): _Burst(end_us)
             async for change in changes_between(timeline, end_us - 1, end_us + BULK_GAP_US)

@@ -51,7 +51,7 @@ async def read_source(
     if isinstance(source, str | bytes | os.PathLike):
         location = os.fsdecode(source)
         if await in_daemon_thread(lambda: _is_archive(location)):
-            # The latest state is not a default, because it usually contains the mistake.
+            # The latest state is not a default, because it usually has the change to undo.
             if not isinstance(to, datetime):
                 raise InvalidRequest("with an archive, give a time as to or before")
             return await _read_archive(caller, location, to, target, selection, progress)

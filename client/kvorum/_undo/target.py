@@ -76,7 +76,7 @@ async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
     except FutureRevision:
         raise FutureRevision(message) from None
     except Compacted as error:
-        # A compacted number is still known to be a revision if the key was last written at it.
+        # A compacted number is still known to be a revision if it is the key's mod revision.
         item = await get(error.oldest_revision)
         if item is None or item.mod_revision != point:
             raise Compacted(message, error.oldest_revision) from None
@@ -136,6 +136,6 @@ def lower_bound(result: TimeResult) -> int:
 async def _resolve(timeline: Timeline, group: int, time_us: int) -> TimeResult:
     """Resolve `time_us` in `group`. Unlike `Timeline.resolve`, accept misdated revisions.
 
-    A revert to a revision is the remedy for a wrong clock, so it must not fail because of one.
+    A revert to a revision is the remedy for a wrong clock, so it must work despite such a clock.
     """
     return (await replace(timeline, groups=(group,)).query_time(time_us))[group]

@@ -111,7 +111,7 @@ class Cluster:
         return IsolatedAsyncClient(self.endpoints, **options)
 
     def leader(self, group: int = 1, *, timeout: float = WAIT_SECONDS) -> Node:
-        """Wait until a node that is neither stopped nor paused leads a partition, and return it.
+        """Wait until a node that is neither stopped nor paused leads a partition.
 
         Args:
             group: The number of the partition, as in `kv.partition_of(key).group`.

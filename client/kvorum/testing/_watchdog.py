@@ -47,8 +47,8 @@ def _clean_up_after(parent: int, directory: str) -> None:
         if select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
             break
     group = os.getpid()
-    # This process leads the group and cannot leave it, so the kill would end it too. A child
-    # therefore leaves the group, kills it, and deletes the data.
+    # This process leads the group and cannot leave it, so this process would be killed too. A child
+    # therefore leaves the group, kills the group, and deletes the data.
     if os.fork() == 0:
         os.setsid()
         try:
