@@ -69,7 +69,10 @@ def _end_of_hole(rows: RowSource, start: bytes, end: bytes) -> bytes:
 
 
 def _longest_step(prefix: bytes, holds: Callable[[bytes], bool]) -> bytes:
-    """Return `prefix` plus the highest byte for which `holds` is true. It must hold for 0."""
+    """Return `prefix` plus the highest byte for which `holds` is true.
+
+    `holds` must be true for the byte 0.
+    """
     low, high = 0, 256
     while high - low > 1:
         middle = (low + high) // 2

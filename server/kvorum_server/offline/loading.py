@@ -66,7 +66,7 @@ class RestoredGroup:
 class BackupLoader:
     """Loads a backup into a new engine, and sets each group's initial log index and revision.
 
-    ``restored_meta`` explains `revision_bump` and `revision_min`.
+    ``restored_meta`` in ``kv/versions/group_view.py`` explains `revision_bump` and `revision_min`.
     """
 
     def __init__(
@@ -205,7 +205,7 @@ class BackupLoader:
         self, old_group: GroupId, items: Iterable[BackupItem]
     ) -> dict[GroupId, list[BackupItem]]:
         """Return `items` by their partition in the restored cluster. If the number of partitions
-        changes, they get new lease ids.
+        changes, the items get new lease ids.
         """
         if self._has_same_partitions:
             return {old_group: list(items)}

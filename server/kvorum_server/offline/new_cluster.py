@@ -218,7 +218,7 @@ def _time_after_pending_deadlines(
 ) -> int:
     """Return the log time at which the empty replacement of the lost `group` starts.
 
-    It is just after the deadlines of the pending transactions whose primary is `group`, or 0.
+    The time is just after the deadlines of the pending transactions whose primary is `group`, or 0.
     """
     # With this time, the new partition treats these transactions as expired. It aborts them when
     # other partitions query their outcome.
@@ -342,7 +342,7 @@ def recovery(
     """
     # This is the index of the catalog's second new entry, which removes the lost nodes. It becomes
     # the version of every new configuration. A leader changes no members while its catalog is older
-    # than that version, so it cannot add the lost nodes back.
+    # than that version, so the leader cannot add the lost nodes back.
     forget = last_entry(replicas[CATALOG_GROUP]).index + 2
     commands = {
         CATALOG_GROUP: (

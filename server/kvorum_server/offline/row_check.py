@@ -117,13 +117,13 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
 
 
 class InvalidRow(Exception):
-    """A row is invalid. The message describes what was found."""
+    """A row is invalid."""
 
 
 class RowCheck:
     """One pass over the rows. After ``run``, ``counts`` has the row count of each table.
 
-    It checks these conditions:
+    The pass checks these conditions:
 
     - The last applied entry is in the log.
     - The rows include all entries that the write-ahead log records as flushed to the database.

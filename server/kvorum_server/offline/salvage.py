@@ -86,8 +86,8 @@ class _Copy:
     replica: RecoveredReplica
     meta: MetaRow
     contradiction: str
-    """The error that is recorded for the database, if it implies that even readable rows may be
-    wrong. Empty if there is none, or if it only reports an engine failure or an earlier salvage.
+    """The database's recorded error, which implies that even readable rows may be wrong. Empty if
+    no error is recorded, or only an engine failure or an earlier salvage.
     """
 
 
@@ -275,7 +275,7 @@ class Salvage:
         place = group, empty.replica
         first_record = len(self._records)
         self._records.append(ReplicaCreated(*place, empty.space, empty.configuration))
-        self._records.append(StateLost(*place))  # StateRebuilt must follow this record
+        self._records.append(StateLost(*place))  # StateRebuilt is valid only after this record
         try:
             self.add(empty, newest, copies)
         except ToolError:
@@ -290,7 +290,7 @@ class Salvage:
         if meta is None or is_in_log(meta, replica):
             self._records.append(StateRebuilt(*place, replica.space, index))
             return rebuilt
-        # A donor has applied entries that this log lacks, so its state counts as a snapshot.
+        # A donor's state with entries that this log lacks counts as a snapshot.
         hard_state = replace(replica.hard_state, commit=max(index, replica.hard_state.commit))
         if hard_state.term < meta.term:
             hard_state = HardState(meta.term, commit=hard_state.commit)
@@ -376,7 +376,7 @@ class Salvage:
     ) -> tuple[MetaRow, bool]:
         """Store the best state of `replica` that `copies` allow.
 
-        Return its meta row, and whether it has all its rows and its history.
+        Return the state's meta row, and whether the state has all its rows and its history.
         """
         group = replica.group
         space = replica.space

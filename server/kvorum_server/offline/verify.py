@@ -1,8 +1,7 @@
 """``kvorum-server verify``: checks the data directory of a stopped node for corruption.
 
-The check is strictly read-only. It changes no data, name or timestamp, and works on a read-only
-mount. It fails if a running node holds the log's lock, because a log that is being written would
-appear corrupt.
+The check changes no data, name or timestamp, and works on a read-only mount. It fails if a running
+node holds the log's lock, because a log that is being written would appear corrupt.
 """
 
 import argparse

@@ -280,14 +280,14 @@ def must_join(data: Path, recovered: Recovered) -> bool:
     has not rejoined since. Without this rule, nodes whose logs are all corrupted at the same time
     would bootstrap an empty cluster.
 
-    The quarantine directory is the only evidence of the lost log. It must not be removed until the
-    node has rejoined.
+    The quarantine directory must remain until the node has rejoined, because nothing else shows
+    that a log was lost.
     """
     return recovered.bootstrap is None and bool(quarantines(data))
 
 
 def quarantines(data: Path) -> list[Path]:
-    """Return the directories that hold quarantined (corrupt) logs, oldest first."""
+    """Return the directories that hold quarantined logs, oldest first."""
     if not data.is_dir():
         return []
     numbered = [(_QUARANTINE.fullmatch(path.name), path) for path in data.iterdir()]

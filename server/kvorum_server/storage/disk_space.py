@@ -23,7 +23,7 @@ class SpaceStatus(NamedTuple):
     ``resume_bytes``.
     """
     free_bytes: int = 0
-    """The space for new data (see ``Ticked.free_bytes``)."""
+    """The space for new data (see ``Ticked.free_bytes`` in ``events.py``)."""
     resume_bytes: int = 0
     quota_rejection: str | None = None
     """The error message for writes that add data, or None while the quota permits them."""

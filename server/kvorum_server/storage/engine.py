@@ -86,7 +86,7 @@ class Engine(Protocol):
     def get(self, key: bytes) -> bytes | None: ...
 
     def clock(self) -> float:
-        """Return the time in seconds by which ``time_slice`` limits a loop that reads rows.
+        """Return the time in seconds by which ``time_slice.py`` limits a loop that reads rows.
 
         The clock advances at least while a read waits for the disk.
         """
@@ -97,7 +97,7 @@ class Engine(Protocol):
         ...
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the value of each key. Releases the GIL; other threads may call it too."""
+        """Return the value of each key. Releases the GIL."""
         ...
 
     def scan(
@@ -111,7 +111,7 @@ class Engine(Protocol):
         ...
 
     def snapshot(self) -> EngineSnapshot:
-        """Return a view that later writes do not change. It costs nothing until the next write."""
+        """Return a snapshot, which costs nothing until the next write."""
         ...
 
     def bulk_snapshot(self) -> EngineSnapshot:
@@ -140,8 +140,8 @@ class Engine(Protocol):
     def pressure(self) -> float:
         """Return the backlog of flushes and compactions, from 0 to 1.
 
-        At 1, the node rejects clients' commands, except those marked as ``Proposed.urgent``.
-        ``write`` still succeeds.
+        At 1, the node rejects clients' commands, except those marked as ``Proposed.urgent``
+        (``events.py``). ``write`` still succeeds.
         """
         ...
 

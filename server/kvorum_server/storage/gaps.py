@@ -55,7 +55,7 @@ class Gaps:
             return
         first = bisect_left(self._ends, start)
         last = bisect_right(self._starts, end)
-        if first < last:  # merge with the gaps that it touches
+        if first < last:  # merge with the overlapping and adjoining gaps
             start = min(start, self._starts[first])
             end = max(end, self._ends[last - 1])
         self._starts[first:last] = [start]

@@ -218,7 +218,8 @@ class LogState:
 
     def rewrite_records(self, group: GroupId, entries: tuple[Entry, ...]) -> list[Record]:
         """Return the records that append `entries` again, so that their old segments can be
-        deleted. The caller must append them in one write.
+        deleted. The caller must append the records in one write, because a crash between them could
+        leave an intact state marked as lost.
         """
         state = self.replicas[group]
         place = group, state.replica
@@ -226,7 +227,7 @@ class LogState:
         if state.start_index == state.checkpoint_index:
             return [appended]
         # Entries up to checkpoint_index are already flushed to RocksDB, and contradiction() rejects
-        # appending them again. Only StateRebuilt can lower that index, and it must follow
+        # appending them again. Only StateRebuilt can lower that index, and only after
         # StateLost. The two records are used just for that purpose; no data is lost.
         # CheckpointTaken then restores the index. StateRebuilt also clears `state_lost`, so a state
         # that is really lost must be marked again.

@@ -1,8 +1,8 @@
 """A write buffer over the engine for the rows that one turn changes.
 
-Commands in the same turn see each other's changes through it, and ``flush`` passes all changes to
-the engine in one write. A point access is one dictionary lookup. The sorted key list for scans is
-built by the first scan of a turn and maintained after that.
+Commands in the same turn see each other's buffered changes, and ``flush`` passes all changes to the
+engine in one write. A point access is one dictionary lookup. The sorted key list for scans is built
+by the first scan of a turn and maintained after that.
 """
 
 from bisect import bisect_left, insort

@@ -198,7 +198,8 @@ class EntrySkipped:
     """Records that a replica must treat its log entry at ``index`` as a no-op. This applies only if
     the entry's :func:`entry_checksum` equals ``checksum``.
 
-    An operator writes the same record on every node that holds the group.
+    An operator writes the same record on every node that holds the group, because the replicas
+    would otherwise diverge.
     """
 
     group: GroupId
@@ -373,7 +374,7 @@ def entry_checksum(entry: Entry) -> int:
     """Return the CRC-32C of a whole log entry. The checksum distinguishes two different entries
     that have the same log index.
 
-    ``kvorum-server verify --entry`` shows it, and ``recover --skip-entry`` requires it.
+    ``kvorum-server verify --entry`` shows the checksum, and ``recover --skip-entry`` requires it.
 
     >>> f"{entry_checksum(Entry(7, 2, EntryKind.COMMANDS, 1000, 1, b'command')):08x}"
     'b8a17246'

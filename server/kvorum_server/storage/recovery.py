@@ -108,7 +108,7 @@ class FoundLog:
     torn_bytes: int
 
     def close(self) -> None:
-        """Close all files, if the log cannot be used."""
+        """Close all files after ``WriteAheadLog.open`` has failed."""
         for segment in (*self.segments, *self.spares):
             segment.file.close()
 
@@ -122,7 +122,7 @@ class FoundLog:
         first = entries[0].index if entries else state.last_index + 1
         if first != state.start_index + 1:
             raise WalDamage(
-                segment_name(self.segments[0].number - 1),  # they must have been in an earlier file
+                segment_name(self.segments[0].number - 1),  # the entries were in an earlier file
                 0,
                 f"entries {state.start_index + 1} to {first - 1} of group {group} are missing from "
                 "the write-ahead log",

@@ -46,7 +46,7 @@ class RetainedSegments:
     def retain_or_remove(self, segment: SegmentFile) -> None:
         """Retain `segment` if a follower needs it, or else delete it.
 
-        The caller must sync the directory.
+        The change is durable only after the caller has synced the directory.
         """
         with suppress(FileNotFoundError):  # a lost file; see `WriteAheadLog.supersede`
             if self._is_needed(segment.number):
@@ -95,7 +95,9 @@ class SegmentRead:
         self._highest = highest
 
     def steps(self) -> Iterator[None]:
-        """Read the segment and close it. Run this in a thread, and release the GIL at each step."""
+        """Read and close the segment. The caller iterates in a thread and releases the GIL between
+        steps, so that decoding does not block the event loop.
+        """
         found: dict[tuple[int, int], dict[int, Entry]] = {
             (read.group, read.replica): {} for read in self.reads
         }

@@ -517,7 +517,7 @@ class RocksSnapshot:
         self._unpinned.discard(self)
 
     def pin(self, cursor: Cursor, scan_cursor: Cursor) -> None:
-        """Serve gets from `cursor` and scans from `scan_cursor`. Call before the next write."""
+        """Serve gets from `cursor` and scans from `scan_cursor`."""
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"
         self._cursor = cursor
@@ -601,11 +601,12 @@ def _table_options(config: Config) -> BlockBasedOptions:
 
 def _set_memory(options: Options, config: Config) -> None:
     options.set_write_buffer_size(config.memtable_bytes)
-    # Add a Bloom filter to the memtable: most lookups miss it, and a miss in a long skip list is
+    # Add a Bloom filter, because most lookups miss the memtable, and a miss in a long skip list is
     # slow.
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO)
-    # Incoming connections leave a quarter of the descriptors free. RocksDB may use half of those.
+    # Incoming connections leave a quarter of the descriptors free (see `FileBudget` in
+    # transport/open_files.py). RocksDB may use half of that quarter.
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     options.set_max_open_files(max(OPEN_FILES_MIN, min(OPEN_FILES_MAX, limit // 8)))
     # By default the limit is split among 64 shards, and a full shard closes files early.

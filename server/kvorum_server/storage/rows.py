@@ -40,7 +40,7 @@ pace, so the state hash omits this row.
 """
 
 PREFIX_BYTES: Final = SPACE_BYTES + 1
-"""The length of a row key's prefix: four bytes for the space and one for the table."""
+"""The length of the space and the table in a row key."""
 
 KEY_END: Final = b"\x00\x01"
 
@@ -207,7 +207,6 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """Return this row's key, the first in `space`."""
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:

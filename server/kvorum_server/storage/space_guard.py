@@ -45,7 +45,7 @@ FILE_BYTES = 64 * MIB
 
 
 class SpaceGuard:
-    """Estimates the space that `database` needs, and adjusts it through `set_options`."""
+    """Estimates the space that `database` needs, and tunes RocksDB through `set_options`."""
 
     def __init__(
         self, database: Rdict, config: Config, set_options: Callable[[Mapping[str, str]], None]
@@ -105,7 +105,7 @@ class SpaceGuard:
         # FILE_BYTES.
         file_bytes = max(MIB, step // 8, self._number("live-sst-files-size") // OPEN_FILES_MIN)
         self._change(
-            disable_auto_compactions="true",  # until the caller has checked that they fit
+            disable_auto_compactions="true",  # until the caller has checked that compactions fit
             max_compaction_bytes=step,
             max_bytes_for_level_base=min(BASE_LEVEL_BYTES, step),
             target_file_size_base=min(FILE_BYTES, file_bytes),

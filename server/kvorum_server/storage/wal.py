@@ -115,7 +115,7 @@ class WriteAheadLog:
         self._records_end = found.end
         """The end of the last write that has records."""
         self._unsynced: list[SegmentFile] = []
-        """The segments that were written since the last sync. They stay open until the next one."""
+        """The segments that were written since the last sync. They stay open until synced."""
         self._syncing = False
         self._failed = False
         self._rewrite_failed = False
@@ -409,7 +409,7 @@ class WriteAheadLog:
             self._spares.insert(0, allocated)
         if self._segments[-1] not in self._unsynced:
             self._segments[-1].file.close()
-        # Assign a new list instead of appending, because another thread may be reading it.
+        # Assign a new list instead of appending, because another thread may be reading the old one.
         self._segments = [*self._segments, self._spares.pop(0)]
         self._live.ends[number - 1] = self._end.offset
         self._live.begin(number)
@@ -433,7 +433,7 @@ class WriteAheadLog:
 
     def _allocate(self, number: int, size_bytes: int) -> SegmentFile:
         """Create and sync the zero-filled segment `number`, including its directory entry. Segments
-        must be created in order, without gaps.
+        must be created in order, because recovery reports a gap in the numbers as corruption.
         """
         # The file is zero-filled so that recovery never reads stale data: after a crash, each byte
         # that was not synced holds either the written value or zero.
