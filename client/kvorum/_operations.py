@@ -434,7 +434,7 @@ def write_increment(target: wire.Increment, operation: Increment) -> None:
 
 
 def as_seconds(duration: Duration) -> float:
-    """Convert `duration`, a number of seconds or a `timedelta`, to seconds.
+    """Convert `duration` to seconds.
 
     >>> as_seconds(timedelta(minutes=1)), as_seconds(1.5)
     (60.0, 1.5)
@@ -519,7 +519,7 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
             target.delete.previous = operation.previous
         case DeleteRange():
             key, end = range_of(operation.start, operation.end, operation.prefix)
-            # This raises for contradictory arguments. The constructor has issued the warning.
+            # This raises for contradictory arguments. `DeleteRange` has issued the warning.
             check_everything(key, end, operation.everything)
             target.delete_range.key, target.delete_range.range_end = key, end
             target.delete_range.previous = operation.previous

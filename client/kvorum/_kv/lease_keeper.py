@@ -91,7 +91,7 @@ class LeaseKeeper:
         self, group: int, lease: int, *, ttl: float, since: float, timeout: float | None = None
     ) -> float:
         """Renew `lease` if its grant, sent at `since`, took half of `ttl` or more, for example
-        because it waited for a large delete. Return the time from which `ttl` counts.
+        because the grant waited for a large delete. Return the time from which `ttl` counts.
         """
         caller = self.caller
         now = self.now()

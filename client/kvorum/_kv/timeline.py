@@ -107,7 +107,7 @@ class Timeline:
         return await self.caller.revisions(self.groups, self.key, self.range_end, self.timeout)
 
     async def at(self, point: int | datetime) -> Revisions:
-        """Return the revisions at `point`. The revision 0 stands for the latest."""
+        """Return the revisions at `point`. Revision 0 means the latest."""
         if isinstance(point, int):
             if point and len(self.groups) > 1:
                 raise SeveralPartitions(
@@ -315,7 +315,7 @@ def _text(time_us: int) -> str:
 
 
 def _last_undated_us(results: Iterable[TimeResult]) -> int | None:
-    """Return the instant before the first dated write, which follows all undated ones."""
+    """Return the instant before the first dated write. All undated writes precede that instant."""
     return min((result.oldest_us - 1 for result in results if result.oldest_us), default=None)
 
 

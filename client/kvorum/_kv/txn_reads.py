@@ -104,7 +104,7 @@ async def complete_reads(
             "(after them)"
         ) from error
     for count in counts:
-        with suppress(KvorumError):  # the result still reports that it is truncated
+        with suppress(KvorumError):
             await _repeat(caller, route, [count], deadline)
 
 

@@ -86,9 +86,7 @@ class Watch:
         self._from_revision = from_revision
         self._timeout = timeout
         self._start_task: asyncio.Future[dict[int, int]] | None = None
-        """Finds the start revisions. It survives a cancelled caller, so that cancellation cannot
-        change them.
-        """
+        """Outlives a cancelled caller, so that the next call gets the same start revisions."""
         self._start_revisions: dict[int, int] = {}
         self.checks_silence = False
         """Whether a recipe waits for this watch. The watch then moves away from a lagging node, and
@@ -220,7 +218,7 @@ class Watch:
         return event
 
     async def next(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next event, or None if none arrives in time.
+        """Wait for the next event.
 
         Args:
             timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
@@ -417,8 +415,8 @@ class Watch:
         the longest such time of its partitions. Nodes respond even when no key changes, so this is
         normally a few seconds at most.
 
-        It grows while the client searches for a node to serve the watch. Events are then delayed,
-        but not lost.
+        The value grows while the client searches for a node to serve the watch. Events are then
+        delayed, but not lost.
         """
         if self._reader is None or self._pump is None:
             return 0.0
@@ -448,7 +446,7 @@ class BlockingWatch(BlockingContext[Watch]):
         return event
 
     def next(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next event, or None if none arrives in time.
+        """Wait for the next event.
 
         Args:
             timeout: The time to wait in seconds; 0 does not wait, and None waits forever.

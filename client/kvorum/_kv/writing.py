@@ -237,7 +237,7 @@ class WriteMethods(ClientBase):
         deleted = 0
         revision = 0
         items: list[Item] = []
-        # The id links the steps in the history, so that an undo selects exactly this delete.
+        # `delete_id` links the steps in the history, so that an undo selects exactly this delete.
         has_id = not atomic and self._caller.dispatcher.directory.level >= RANGE_DELETE_IDS_LEVEL
         delete_id = self._caller.environment.randomness.getrandbits(64) if has_id else 0
         # `positions` has the key at which the next step starts in each unfinished group.

@@ -26,7 +26,6 @@ ADMITTED_MAX = 8
 @dataclass(slots=True, eq=False)
 class _Waiter:
     begin: Begin
-    """Starts the caller's timeout."""
     turn: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the caller is admitted or has an `error`."""
     error: KvorumError | None = None

@@ -192,7 +192,7 @@ class DoubleBarrier:
         return self
 
     async def _enter(self, begin: Begin) -> None:
-        """Register as a party, and wait until its round starts or its key is deleted."""
+        """Register a party, and wait until that party's round starts or its key is deleted."""
         contender = await contend(self._client.leases, self._prefix, ttl_ms=self._ttl_ms)
         try:
             async with aclosing(mirrored(self._client, self._prefix)) as states:

@@ -84,7 +84,6 @@ class Contender:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lease is guaranteed to be valid now."""
         return self.remaining > 0
 
     @property

@@ -152,7 +152,7 @@ class Counter:
         return sum([_number(item.key, item.value) async for item in stripes])
 
     async def set(self, number: int, *, timeout: Duration | None = None) -> None:
-        """Set the counter, replacing its current value.
+        """Replace the counter's value.
 
         Args:
             number: The new value.

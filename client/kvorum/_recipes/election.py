@@ -95,8 +95,7 @@ class Election:
         return f"<Election {self._name!r}>"
 
     def campaign(self, value: Bytes = "") -> Leadership:
-        """Create a candidate for this election. Entering it with `async with` waits until it is the
-        leader.
+        """Create a candidate, whose `async with` block starts once the candidate is the leader.
 
         Args:
             value: Identifies the candidate to observers, for example by its address.
@@ -129,7 +128,7 @@ class Election:
         return _leader(contenders)
 
     async def observe(self) -> AsyncGenerator[Participant | None, None]:
-        """Iterate over the election's leaders: the current one, then each change.
+        """Iterate over the election's leaders.
 
         Every change is delivered in order. A client that is disconnected for longer than the
         cluster retains history may miss changes, but never the latest one.

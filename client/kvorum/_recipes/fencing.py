@@ -76,7 +76,7 @@ class FencedResource:
         """Check a fencing token, and run a `with` block with exclusive access to the resource.
 
         Other threads that call `access` on this object wait until the block ends. In a coroutine,
-        the block must not await.
+        the block must not await, because another task's `access` would then block the event loop.
 
         Args:
             token: The caller's fencing token.

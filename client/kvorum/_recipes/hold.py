@@ -1,4 +1,4 @@
-"""Track the holds of locks, and find a caller's hold. `lock` defines the rules and the terms.
+"""Track the holds of locks, and find a caller's hold. `lock.py` defines the rules and the terms.
 
 A `Lock` object that threads or tasks share can have several holds: those of readers or permits,
 re-entries, and lost holds whose blocks are still running. Lists of holds are ordered oldest first.
@@ -39,7 +39,7 @@ class Hold:
         is_released: Whether the hold has ended. A block's hold stays registered until the block
             exits, so that the exit cannot release the hold of another block.
         is_resumed: Whether the block's owner has released the lock and called `acquire` again.
-        disowned_at: The value of `LockState.acquisitions` when `owned` reported the loss, or None.
+        disowned_at: The value of `LockState.acquisitions` when `Lock.owned` reported the loss.
         successor: The hold that a child task has acquired after a release inside the block.
         cancelled_by: The loss that had cancelled the block before a release inside the block.
     """
@@ -139,7 +139,7 @@ class LockState:
         """Return the holds that an unrelated thread or task may release.
 
         The owner of a disowned hold may have left the release to another thread, so such a hold is
-        included, but only until the next acquisition. If its release never came, it would otherwise
+        included, but only until the next acquisition. Otherwise a hold that is never released would
         absorb the release of every later hold.
         """
         holds = [hold for hold in list(self.holds) if hold.is_from_acquire and not hold.is_released]
@@ -227,7 +227,7 @@ class Holds:
     def related(self, prefix: bytes, caller: Owner) -> list[Hold]:
         """Return the holds in the wait queue `prefix` that `caller` owns or has inherited."""
         holds = recorded_in_context(self._by_prefix.get(prefix, {}))
-        # A generator's hold moves with it, and does not stay with the pool thread that started it.
+        # A generator's hold follows the generator, not the pool thread that acquired the hold.
         holds = [
             hold for hold in holds if not (hold.owner.generator and hold.owner.has_left_pool())
         ]

@@ -5,7 +5,7 @@ consumers are both ordered by arrival, and the k-th consumer gets the k-th free 
 sees both lists, so consumers that register together claim different jobs. A consumer that finds
 free jobs and no waiting consumer claims a job without registering, which is a *direct claim*.
 
-A claim is a txn that checks that the job is still free. The reads before it therefore need not wait
+A claim is a txn that checks that the job is still free. The preceding reads therefore need not wait
 for transactions, and a client that dies during a commit does not stop the other consumers.
 """
 
@@ -33,8 +33,8 @@ from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
 WATCHERS = 8
 """The number of waiting consumers that watch a queue for new jobs.
 
-Any further consumers sleep until they are near the front of the waiting list, so that a new job
-does not wake all consumers.
+Any further consumers sleep until they are near the front of the line, so that a new job does not
+wake all consumers.
 """
 KEYS_READ = 32
 """The initial limit on the number of keys that a consumer reads when it searches the queue for a
@@ -250,7 +250,7 @@ class Claims:
         txn.compares.add(key=keys.held + job, lease=lease)
         txn.compares.extend(conditions)
         txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=-1))
-        # This makes the txn safe to apply twice.
+        # Without the claim, a retry fails its compare and cannot decrement the count again.
         txn.success.add().delete.key = keys.held + job
         return caller.send_and_forget(caller.route(table, keys.job), command, TXN)
 
@@ -263,10 +263,10 @@ class Claims:
         # The reads must fail quickly in an outage, but succeed on a slow link.
         timeout = client.caller.seconds(None)
         seconds = min(FIRST_READ_SHARE * timeout + 2 * round_trip, timeout)
-        # Check this before the reads, because a job that is moved after them would be missed.
+        # Check the schedule first, because the reads miss a job that enters the line after them.
         is_moving = Schedule.of(client, keys).may_have_due_jobs(waiting_since)
         # This range is above all job ids, so it has no keys. A transaction that is adding a job
-        # locks it, and the read then fails with `Locked`.
+        # locks the range, and the read then fails with `Locked`.
         query = Query()
         query.range.key, query.range.range_end = keys.job + b"f" * DIGITS, prefix_end(keys.job)
         route = client.caller.dispatcher.route(contender.kept_lease.group)

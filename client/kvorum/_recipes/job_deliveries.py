@@ -151,7 +151,7 @@ class Deliveries:
                 Schedule.of(self.client, self.keys).invalidate()
 
     async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
-        """Return the changes to a job after `error`; none if it simply becomes free again."""
+        """Return the changes to a job after `error`; none if the job just becomes free."""
         policy = self._policy
         if 0 < policy.deliveries_max <= taken.deliveries:
             return self.keys.fail(taken.job, _text_of(error))
@@ -177,9 +177,7 @@ class Deliveries:
     async def _end(
         self, taken: Taken, changes: Sequence[Operation], timeout: float | None = None
     ) -> bool:
-        """Apply `changes` and revoke the claim, if the claim is still valid. Return whether
-        it was.
-        """
+        """Apply `changes` and revoke the claim, or only return False if the claim is lost."""
         kept_lease = taken.contender.kept_lease
         batch = CommandBatch()
         txn = batch.submissions.add().txn

@@ -121,7 +121,7 @@ class Repair:
         """Yield up to `limit` jobs in `state`, ordered by id. A `limit` of 0 yields all."""
         listed = 0
         page_size = LISTED_PAGE_JOBS
-        if limit and state != "waiting":  # running jobs use up a part of these pages
+        if limit and state != "waiting":  # `_ids` drops the running jobs from "waiting" pages
             page_size = min(limit, page_size)
         async for jobs in self._ids(state, page_size):
             page = [job for job in await self._describe(jobs) if state in (None, job.state)]
@@ -173,7 +173,7 @@ class Repair:
             payload, counter, claim, delayed, failed = (
                 items.get(prefix + job) for prefix in prefixes
             )
-            if payload is None:  # it has been finished since it was listed
+            if payload is None:  # the job was finished or removed after the listing
                 continue
             state: JobState = "waiting"
             error = b""
@@ -255,14 +255,14 @@ class Repair:
         return self.keys.later_key(job, delayed.value[:DIGITS])
 
     async def revive(self, job: bytes) -> bool:
-        """Move `job` to the line if it has failed. Return whether it had."""
+        """Move a failed `job` to the line. Return whether the job was moved."""
         result = await self.client.txn(
             when=self._conditions(job, "failed"), then=self.keys.revive(job), timeout=self.timeout
         )
         return result.succeeded
 
     async def hasten(self, job: bytes) -> bool:
-        """Move `job` to the line if it is delayed. Return whether it was."""
+        """Move a delayed `job` to the line. Return whether the job was moved."""
         key = self.keys.delayed + job
         delayed = await self.client.get(key, timeout=self.timeout)
         if delayed is None:

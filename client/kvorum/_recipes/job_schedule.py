@@ -31,8 +31,8 @@ SLEEP_SECONDS_MAX = 30.0
 """The longest sleep until a due time, because the leader's clock may be corrected at any time."""
 ERROR_PAUSE_SECONDS = 1.0
 FIRST_READ_SHARE = 0.1
-"""The fraction of the client's timeout for which a take waits for a request that it can do without,
-such as the check for due jobs.
+"""The fraction of the client's timeout for which a take waits for an optional request, such as the
+check for due jobs.
 """
 MOVES_MAX = 32
 """The most jobs that one txn moves. Each needs three operations, and the server option

@@ -5,7 +5,7 @@ Like `wait_timeout`, it starts only when the take has to wait. It differs in two
 - It never interrupts a claim. A claim increments the job's delivery count, so the job could use
   up a delivery without being processed.
 - Consumers read without waiting for transactions, so they may not see a job whose transaction has
-  already committed. The timer therefore confirms that there is no job before it expires.
+  already committed. Before expiring, the timer therefore confirms that there is no job.
 """
 
 import asyncio

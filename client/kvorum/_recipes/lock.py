@@ -21,9 +21,10 @@ hold. The first rule that applies to a caller decides:
 
 There are four special cases:
 
-* A lost hold that is never released *hides* all later holds from unrelated callers. A job that runs
-  `lock.held or lock.try_acquire()` would keep a lock that its later runs cannot use. Such an
-  acquisition therefore fails or waits until the lost hold is released (see `_would_be_hidden`).
+* A lost hold that is never released *hides* all later holds from unrelated callers. A periodic
+  function that runs `lock.held or lock.try_acquire()` would keep a lock that its later runs cannot
+  use. Such an acquisition therefore fails or waits until the lost hold is released (see
+  `_would_be_hidden`).
 * A block in a generator returns a copy of the `Lock` that is *pinned* to the block's hold. The
   copy's properties describe that hold for every caller.
 * A lost hold that does not belong to a block is *disowned* once `owned` has reported the loss. Its
@@ -161,7 +162,8 @@ class Lock:
         """Whether the calling thread or task has acquired this object, and still holds it.
 
         If `owned` is false after a loss, the caller need not release the lock. Do not rely on that
-        if other threads or tasks also release this object.
+        if other threads or tasks also release this object, because their releases can be attributed
+        to the wrong acquisition.
         """
         caller = Owner.of_caller()
         hold = own_hold(self._related(caller), caller)
@@ -225,7 +227,7 @@ class Lock:
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the lock is lost, and cleared when it is acquired again."""
+        """An event that is set when the lock is lost, and cleared by the next acquisition."""
         hold = self._presumed()
         return hold.guard.lost if hold else self._state.guard.lost
 
@@ -332,7 +334,7 @@ class Lock:
     async def _acquire(
         self, *, blocking: bool = True, timeout: Duration | None = None, is_block: bool = False
     ) -> Hold | None:
-        """Return a new hold of the caller, or None if it would wait and `blocking` is false."""
+        """Return a new hold, or None if the caller would have to wait and `blocking` is false."""
         self._client.caller.connections.check_process()
         caller = Owner.of_caller()
         contender = None
@@ -449,7 +451,7 @@ class Lock:
                     contender = await state.admission.run(self._join, begin, state.is_holding)
                     if not (contender and relies_on_held and self._would_be_hidden(blocking=False)):
                         return contender
-                    # Another run of the same job has acquired and lost the lock during the wait.
+                    # Another caller of this object has acquired and lost the lock during the wait.
                     contender.abandon()
                     self._lose_earlier_holds(contender)
                     for hold in state.releasable():
@@ -651,7 +653,7 @@ class Lock:
         failure = hold.guard.exit(error) if hold.is_block else None
         hold.is_block = False  # the block has exited, so `_end` may unregister the hold
         await self._release(hold)
-        # If another client has revoked the lease since its last renewal, only the release shows it.
+        # Only the release reveals that another client has revoked the lease since the last renewal.
         if error is None and failure is None and (reason := hold.contender.loss()):
             return hold.guard.failure(reason)
         return failure or earlier_loss
@@ -763,14 +765,14 @@ class Lock:
         return hold.contender
 
     def _adopt(self, owner: Owner) -> None:
-        """Give `owner` the lock that the SDK has acquired for it."""
+        """Transfer the hold that `leader_job.run_while_leading` has acquired to `owner`."""
         (hold,) = self._state.holds
         self._client.holds.remove(hold)
         hold.owner = owner
         self._client.holds.add(hold)
 
     def _record_owner(self) -> None:
-        """Record the lock that the SDK has acquired for this thread in the thread's context."""
+        """Record the hold that `Client.run_as_leader` has acquired in this thread's context."""
         for hold in list(self._state.holds):
             hold.owner.record()
 

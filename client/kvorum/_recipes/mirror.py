@@ -78,7 +78,7 @@ async def mirrored(
     intermediate states are skipped.
 
     If `limit` is not 0, at most `limit` keys are read, so a dict of that size may be incomplete.
-    The caller must close the iterator.
+    The caller must close the iterator, so that the watch ends.
     """
     mirror = await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
     while True:
@@ -98,8 +98,7 @@ async def mirrored(
 
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
     watch = client.watch(start=RecipeKey(start), end=RecipeKey(end), **options)
-    # A node that lags behind its leader would delay the waiter. With this option, a watch that
-    # receives no events compares its node with the leader, and switches nodes if that one lags.
+    # A node that lags behind its leader would delay the waiter.
     watch.checks_silence = True
     return watch
 

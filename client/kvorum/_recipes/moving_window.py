@@ -59,7 +59,7 @@ class MovingWindows:
         """
         request = _Request(index(cost), limit, asyncio.get_running_loop().create_future())
         if (key, seconds) not in self._active:
-            # The task outlives this caller, and must not keep its context alive.
+            # The task outlives this caller, and must not keep the caller's context alive.
             task = asyncio.create_task(self._serve(key, seconds), context=Context())
             self._active[key, seconds] = _Window(task)
         self._active[key, seconds].waiting.append(request)

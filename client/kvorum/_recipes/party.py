@@ -37,7 +37,7 @@ RETRY_SHARE = 0.1
 class Presence:
     """A client's membership in a `Party` for the duration of an `async with` block.
 
-    Created by `Party.join`; do not construct it directly. If its lease expires, it rejoins
+    Created by `Party.join`; do not construct it directly. If the lease expires, the client rejoins
     automatically.
     """
 

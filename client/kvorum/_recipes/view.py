@@ -290,7 +290,7 @@ class View(Mapping[bytes, Item]):
 
 
 class KeyWithItem(bytes):
-    """A key that also carries its value and metadata, in the `item` attribute.
+    """A key that also carries its `Item`.
 
     `BlockingView.keys` returns such keys, so that `dict(view)` is a consistent snapshot even if the
     view changes during the copy.
@@ -350,7 +350,7 @@ class BlockingView(Reopening[View], Mapping[bytes, Item]):
         return keys.keys()
 
     def items(self) -> ItemsView[bytes, Item]:
-        """Return a snapshot of this view as `(key, Item)` pairs.
+        """Return a snapshot of this view.
 
         Returns:
             The `(key, item)` pairs.
