@@ -33,7 +33,7 @@ from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, while_held
-from kvorum._recipes.mirror import Mirror, mirrored, until_deleted
+from kvorum._recipes.mirror import Mirror, mirrored
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch
@@ -115,14 +115,15 @@ class Barrier:
 
             await kv.barrier("startup").wait(timeout=10)
         """
-        key = self._key
-        async with wait_timeout(
-            timeout, DeadlineExceeded, f"the barrier {self._name!r} stayed closed"
-        ) as begin:
-            while (item := await self._client.get(key)) is not None:
-                begin()
-                if await until_deleted(self._client, key, key, item.mod_revision):
+        problem = f"the barrier {self._name!r} stayed closed"
+        async with (
+            wait_timeout(timeout, DeadlineExceeded, problem) as begin,
+            aclosing(mirrored(self._client, self._key)) as states,
+        ):
+            async for keys in states:
+                if not keys:
                     return
+                begin()
 
 
 class DoubleBarrier:
