@@ -111,7 +111,8 @@ def typed_items(items: AsyncIterator[Item], codec: Codec[T]) -> AsyncIterator[Ty
     async def pages() -> AsyncIterator[Iterable[TypedItem[T]]]:
         assert isinstance(items, Paged)
         async for page in items.pages:
-            yield [TypedItem(item, codec) for item in page]
+            # Keep the page lazy, because a transaction validates every item that is consumed.
+            yield (TypedItem(item, codec) for item in page)
 
     return Paged(pages())
 

@@ -143,3 +143,12 @@ def test_blocking_typed_transaction_commits_or_discards_its_writes(cluster):
 async def test_put_of_a_dict_points_to_the_json_codec(kv):
     with pytest.raises(TypeError, match=r"not dict; .*typed\(JSON\)"):
         await kv.put("a", {"users": 5})
+
+
+async def test_typed_scan_that_stops_early_ignores_changes_to_later_keys(kv):
+    await kv.put_many({"a": "1", "b": "2"})
+    async with kv.typed(JSON).transaction() as t:
+        first = await anext(t.scan())
+        await kv.put("b", "3")
+        t.put("a", first.value + 10)
+    assert (await kv.get("a")).text == "11"
