@@ -209,7 +209,7 @@ class RowCheck:
             check(key[PREFIX_BYTES:], row)
         except InvalidRow as error:
             self._report(key, str(error))
-        except struct.error as error:
+        except (IndexError, struct.error) as error:
             table = _TABLES[key[PREFIX_BYTES - 1]].name.lower()
             self._report(key, f"the {table} row has an invalid length: {error}")
 

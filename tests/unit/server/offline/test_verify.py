@@ -307,6 +307,16 @@ def test_rows_that_contradict_each_other_are_found(
     assert all("group 1, row " in finding.message for finding in report.findings.kept)
 
 
+@pytest.mark.parametrize("table", [Table.CURRENT, Table.HISTORY, Table.EVENT])
+def test_empty_rows_are_reported(data: Path, table: Table) -> None:
+    prefix = table_prefix(checked(data).groups[1].space, table)
+    engine = RocksEngine(data / "state", CONFIG)
+    engine.write({key: b"" for key, _ in engine.scan(prefix, prefix + b"\xff")})
+    engine.flush()
+    engine.close()
+    assert "group 1, row " in checked(data).findings.kept[0].message
+
+
 def write_large_values(tmp_path: Path, level: int) -> None:
     node = DiskNode(tmp_path)
     node.found()
