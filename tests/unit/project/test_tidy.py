@@ -267,8 +267,9 @@ def every_module_is_alive(sources: Sequence[Source]) -> Iterator[str]:
                 source.module
             }
     packages = {name.rpartition(".")[0] for name in imported}
+    used = imported | packages | ENTRY_POINTS
     for source in sources:
-        alive = source.module in imported | packages | ENTRY_POINTS
+        alive = source.module in used
         if source.is_product and source.path.name != "__init__.py" and not alive:
             yield source.at(1, f"{source.module} is never imported: delete it or use it")
 
