@@ -239,7 +239,8 @@ class MemberMethods(KeyValue):
 
         Raises:
             InvalidRequest: The cluster has too few members or is below feature level 6, `replicas`
-                is below the write quorum, or it is lowered while a member is unreachable.
+                is below the write quorum, or the call lowers the number of replicas while a member
+                is unreachable.
 
         Example::
 
