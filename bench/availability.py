@@ -201,8 +201,10 @@ async def _observe(writers: Sequence[AsyncClient], inject: Callable[[], None]) -
     inject()
     injected = time.monotonic()
     await asyncio.gather(*(write(kv, key) for kv, key in keys.items()))
+    held = [lock for lock in locks if lock.held]
+    await asyncio.gather(*(lock.release() for lock in held))
     return {
         "normal latency after, seconds": slow_until,
         "failed puts": failures,
-        "lost locks": sum(not lock.held for lock in locks),
+        "lost locks": len(locks) - len(held),
     }
