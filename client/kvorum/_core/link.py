@@ -1,4 +1,4 @@
-"""The state of the client's connection to one node, which is called a link.
+"""The state of the client's connection to one node.
 
 The state includes the requests in flight and the reconnect backoff. A link is IDLE, OPENING, READY
 or FOREIGN. FOREIGN is final and means that the node belongs to another cluster.

@@ -1,7 +1,6 @@
 """Register a client in the wait queue of a lock, election or similar object.
 
-The client's entry in the queue is called a contender. It is a key that has its own lease. The name
-of the key ends with the revision at which the key was created, so the keys sort in order of
+A contender's key ends with the revision at which the key was created, so the keys sort in order of
 arrival. That revision is also the client's fencing token.
 
 One txn reads the existing entries and creates both the lease and the key. Acquiring a free lock

@@ -24,7 +24,7 @@ bootstrap record are deterministically serialized protobuf messages::
     15    StateLost           empty
     16    StateRebuilt        space (4), index
 
-*boot* counts the node's starts. *level* is the feature level with which the entry must be applied.
+*level* is the feature level with which the entry must be applied.
 
 Kinds 10 to 12 are the claims and segment headers that ``segment.py`` writes. Existing kinds and
 layouts never change, which a golden test checks. A new kind or layout requires a new segment format

@@ -152,6 +152,7 @@ class PastRange:
             for previous, key, _ in changes:
                 # Only the first change of a key that existed at the revision matters. Add the key
                 # even if that change is a put, because a later change may delete it.
+                # `previous` is the replaced revision, or 0. Its sign is a flag (see `kv/rows.py`).
                 if 0 < abs(previous) <= revision:
                     escaped = escape(key)
                     if self._start <= prefix + escaped < self._end:
