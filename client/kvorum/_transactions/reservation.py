@@ -1,8 +1,8 @@
 """Reserve keys for a transaction that keeps conflicting, so that its next attempt can commit.
 
-A reservation is an entry in a leader's in-memory lock queue. While a reservation is in force, the
-leader rejects later transactions on the reserved keys as LOCKED. It also rejects other writes to
-those keys, for up to two seconds.
+A leader keeps reservations in memory. While a reservation is in force, the leader rejects later
+transactions on the reserved keys as LOCKED. It also rejects other writes to those keys, for up to
+two seconds.
 
 A reservation affects only which transaction goes first. The commit still validates the reads, which
 is what makes a transaction serializable. It is therefore safe for a reservation to expire, or to be

@@ -1,4 +1,4 @@
-"""Encodes and decodes a *segment*, which is one file of the write-ahead log.
+"""Encodes and decodes a segment of the write-ahead log.
 
 A segment consists of a header (the *prefix*), a sequence of atomic *writes*, and zeros. A write
 consists of checksummed *frames*: one *claim* frame, then one frame per record. The claim frame

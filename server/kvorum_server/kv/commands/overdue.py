@@ -1,7 +1,7 @@
 """Expires a key with a TTL when a request names it. From feature level 8.
 
-A key is *overdue* from its deadline until it is deleted. The leader deletes such keys in the order
-of their deadlines, which takes minutes if a million are overdue. A request does not wait for that:
+The leader deletes overdue keys in the order of their deadlines, which takes minutes if a million
+are overdue. A request does not wait for that:
 
 * Before a command runs, its overdue keys are deleted in a revision of their own.
 * A query cannot write. It is rejected with BUSY, and the leader proposes the keys' expiry.

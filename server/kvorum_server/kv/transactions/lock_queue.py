@@ -5,10 +5,10 @@ load, every retry could find a newer lock. The leader therefore keeps a first-in
 with two kinds of entries: reservations and waiters.
 
 A *reservation* is a request for priority on a set of keys. A backup makes one, and so does a
-transaction that has failed several times. It is identified by an id called a *ticket*. At first a
-reservation delays only later reservations. The client *activates* it once the client is first in
-the queues of all groups that it needs. From then on, conflicting new locks must wait too, and so
-must writes to the keys that the reservation reads.
+transaction that has failed several times. At first a reservation delays only later reservations.
+The client *activates* it once the client is first in the queues of all groups that it needs. From
+then on, conflicting new locks must wait too, and so must writes to the keys that the
+reservation reads.
 
 A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
 the keys that the request reads and writes. The next reservation of those keys must wait for the
