@@ -177,8 +177,9 @@ class Gateway:
 
     def backend(self, caller: RemoteCaller) -> Backend:
         """Return the backend for the calls of an authorized client."""
-        # Only audit logs use the origin, but it takes space in every log entry. It is therefore
-        # omitted if this node has neither an audit log nor TLS.
+        # Only audit logs use the origin, but it takes space in every log entry. The node that
+        # serves the request may have an audit log even if this node has none, so the origin is also
+        # sent with TLS. Without TLS, that node could not trust the origin anyway.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
         origin = self._origin(caller) if may_be_audited else ""
         return Backend(self._shared, caller, self._guard.identity(caller), origin)

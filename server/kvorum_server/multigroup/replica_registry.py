@@ -175,9 +175,7 @@ class ReplicaRegistry:
     def create(
         self, group: GroupId, replica: ReplicaId, configuration: Configuration, outbox: Outbox
     ) -> Replica:
-        """Create an empty replica. The node must not hold `group`, and `replica` must exceed the id
-        of every replica of that group that the node has removed.
-        """
+        """Create an empty replica."""
         assert group not in self.by_group, "the node already has a replica of this group"
         assert replica > self.retired.get(group, 0), "a removed replica never comes back"
         # Except at bootstrap, `configuration` makes the replica a learner, which grants no votes.

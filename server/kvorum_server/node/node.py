@@ -500,10 +500,9 @@ class Node:
             self._log.info("leaving", reason=reason, data=str(self.config.data))
             self._stopped.set_result(0)
 
-    # --- Driver interface ---
+    # --- Driver interface (see node_core.py) ---
 
     def turn_soon(self) -> None:
-        """See ``Driver``."""
         self._loop.call_soon(self._guard, self._turn, boot_time())
 
     def _turn(self, due_at: float) -> None:
@@ -534,7 +533,6 @@ class Node:
             self._peers.close_revoked()
 
     def tick_at(self, at: float) -> None:
-        """See ``Driver``."""
         if self._alarm is not None:
             self._alarm.cancel()
         self._alarm = self._loop.call_later(max(0.0, at - boot_time()), self._guard, self._tick)
@@ -575,7 +573,6 @@ class Node:
             self._log.warning("clock stepped", seconds=round(step, 3))
 
     def sync(self, done: Callable[[], None]) -> None:
-        """See ``Driver``."""
         self._sync_worker.submit(self._sync_log, done)
 
     def _sync_log(self) -> None:
@@ -584,7 +581,6 @@ class Node:
         self._instruments.syncs.observe(time.perf_counter() - begun_at)
 
     def flush(self, done: Callable[[bool], None]) -> None:
-        """See ``Driver``."""
         fits: list[bool] = []
         self._flush_worker.submit(
             lambda: fits.append(self._flush_if_it_fits()), lambda: done(fits[0])
@@ -600,15 +596,12 @@ class Node:
         self._rewrite.add_done_callback(self._task_ended)
 
     def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
-        """See ``Driver``."""
         self._readers.read(keys, done)
 
     def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
-        """See ``Driver``."""
         self._log_read_worker.submit_steps(steps, done)
 
     def dial(self, address: str) -> None:
-        """See ``Driver``."""
         self._peers.dial(address)
 
     # --- Status ---
