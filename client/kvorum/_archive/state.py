@@ -22,7 +22,7 @@ class ArchivedState:
     file: BinaryIO
     time: datetime
     source: str
-    """The location of the cluster's folder."""
+    """The path or URL of the cluster's folder in the archive: `ARCHIVE/CLUSTER_ID`."""
     cluster: str
     """The cluster's id in hexadecimal."""
     last_revision: int
