@@ -409,7 +409,6 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def _hosts_in(path: Path) -> tuple[str, ...]:
-    """Return the hosts of the certificate at `path`, or () if it cannot be read."""
     found = _certificate_in(path)
     return () if found is None else found.hosts
 
@@ -460,7 +459,6 @@ def _alternative_names(certificate: x509.Certificate) -> list[str]:
 
 
 def _target_files(directory: Path, stem: str, *, force: bool) -> Files:
-    """Return the paths for a new certificate. Raise Stop if one exists, unless `force` is set."""
     files = Files(directory, stem)
     if force:
         return files

@@ -2,8 +2,8 @@
 
 ``save`` streams a backup through the SDK to standard output, or into a temporary file that is
 renamed once it is complete and synced. ``inspect`` verifies a file offline. ``restore`` runs
-``kvorum-server restore`` for each data directory. Without ``--name``, it arranges them as ``kvorum
-up`` expects.
+``kvorum-server restore`` for each data directory. Without ``--name``, the directories get the
+layout that ``kvorum up`` expects.
 
 ``follow`` and ``unfollow`` are defined in ``commands.archive``.
 """
@@ -171,7 +171,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
 class _StandardOutput:
     def write(self, data: bytes) -> None:
         write_all(sys.stdout.buffer, data)
-        sys.stdout.buffer.flush()  # a write error must occur before the nodes record the backup
+        sys.stdout.buffer.flush()  # detects a write error before the nodes record the backup
 
 
 # --- Inspect ---

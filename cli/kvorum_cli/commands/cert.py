@@ -253,7 +253,6 @@ def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
 
 
 def _check_not_own(serial: str) -> None:
-    """Raise Stop if `serial` is the CLI's own certificate, because that could lock the user out."""
     path = tls_paths(settings())["tls_certificate"]
     if path and importlib.util.find_spec("cryptography") is not None:
         from kvorum_cli.certificates import Certificate, read_certificates
@@ -363,7 +362,6 @@ def _json_certificate(certificate: Certificate) -> dict[str, object]:
 
 
 def _require_cryptography() -> None:
-    """Raise Stop if ``cryptography`` is missing; a client-only installation lacks it."""
     if importlib.util.find_spec("cryptography") is None:
         raise Stop(
             Exit.REFUSED, "this command needs the server extra: pip install 'kvorum[server]'"

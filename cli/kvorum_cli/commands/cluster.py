@@ -89,7 +89,7 @@ def status(watch: bool) -> None:
 async def query_nodes(
     client: AsyncClient, chosen: Settings, earlier: Sequence[PeerStatus] = ()
 ) -> list[NodeView]:
-    """Return a view of each endpoint and member, sorted by name.
+    """Return the status or the error of each endpoint and member, sorted by name.
 
     If no endpoint reports any members, also query the `earlier` members of a previous call. Raise
     `PermissionDenied` or `Unauthenticated` if any node rejects the client.

@@ -1,8 +1,6 @@
 """``kvorum elect``: run a command while this process is the elected leader.
 
-An election is a lock with a visible holder, so the command is supervised as in ``kvorum lock``. In
-addition, each candidate publishes a value, others can observe the leader, and a candidate can
-campaign again after losing the leadership.
+An election is a lock with a visible holder, so this module builds on ``commands.lock``.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ def _export_to_standard_output(
 
 
 async def _write(items: AsyncIterator[Item], expiries: Expiries, writer: ExportWriter) -> int:
-    """Write `items` to `writer`, and return their number."""
+    """Return the number of keys written, which excludes those whose lease has ended."""
     with progress_bar("exporting", hidden=writer.is_terminal) as show:
         async for batch in _batches(items):
             writer.add(await expiries.entries(batch))

@@ -4,8 +4,8 @@ The argument is the number of nodes that the cluster should have; removed nodes 
 command adds each new member, starts its process and waits until the data is rebalanced. A
 foreground ``kvorum up`` shows the new nodes.
 
-The command can be rerun after an interruption. It then starts the nodes that were added but are not
-running yet, and leaves existing members unchanged.
+A rerun after an interruption starts the nodes that were added but are not running yet, and leaves
+existing members unchanged.
 """
 
 from __future__ import annotations

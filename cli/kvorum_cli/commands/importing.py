@@ -109,7 +109,7 @@ class Spool:
         self._file = file
         self.count = 0
         self.prefix = b""
-        """The common prefix of the keys, for the undo hint."""
+        """The common prefix of the keys, for the ``kvorum revert`` command of `UndoHint`."""
         self.size_bytes = 0
         self.extremes: dict[str, tuple[float, int, FileEntry]] = {}
         """The (size or TTL, line number, entry) of the longest key, the largest value, and the
@@ -227,7 +227,7 @@ class Writer:
     def __init__(self, spool: Spool) -> None:
         self._spool = spool
         self._leases: dict[str, int] = {}
-        """The id of the lease that was granted for each lease label of the file."""
+        """The id of the lease that was granted for each label (`FileEntry.lease`)."""
         self.hint = UndoHint(spool.prefix, is_wider=True, writes_ttls="long ttl" in spool.extremes)
         self.has_started = False
         """Whether the checks have passed, so that keys may have been written."""

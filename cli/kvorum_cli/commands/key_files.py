@@ -20,7 +20,7 @@ INCOMPLETE_FIELD = "incomplete"
 INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the last key"}) + "\n"
 """The last line that ``kvorum export`` writes to standard output if it fails.
 
-``kvorum import`` rejects input that contains this line, so a partial export is not imported.
+``kvorum import`` rejects input that contains this line.
 """
 FIRST_ENDING = " \t }"
 LAST_ENDING = "\t \t}"
@@ -57,7 +57,7 @@ class FileEntry(NamedTuple):
     lease: str = ""
     """A label for the key's lease. On import, keys with the same label and a TTL share one lease.
 
-    The label is empty if the key never expires, or if it was written with `ttl` instead of `lease`.
+    The label is empty if the key never expires or has a private lease.
     """
 
 
@@ -87,7 +87,6 @@ class ExportWriter:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._held = ""
-        """The line of the last entry, which is written once it is known whether another follows."""
         self._ahead = ""
         """The start of the next line, which has already been written."""
         self.is_terminal = file.isatty()
@@ -101,7 +100,7 @@ class ExportWriter:
             lines.append(self._marked(FIRST_ENDING) if self.count == 1 else self._held)
             self._held = export_line(entry)
             self.count += 1
-        # Start the held line already, so that the output ends within a line.
+        # Write only the opening brace of the held line.
         ahead = "{" if self.count and not self.is_terminal else ""
         self._write("".join(lines), ahead)
 

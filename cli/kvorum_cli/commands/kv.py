@@ -231,7 +231,7 @@ async def _delete_range(
 ) -> DeleteRangeResult:
     await hint.prepare(client)
     done = await delete_atomically(client, keys, holding)
-    if done is None:  # too many keys for an atomic delete
+    if done is None:  # nothing was deleted, for example because the range is too large
         hint.is_inexact = True
         done = await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
         await hint.advance_to_history(client)

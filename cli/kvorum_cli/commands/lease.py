@@ -1,8 +1,7 @@
 """``kvorum lease``: grant, renew, revoke and inspect leases.
 
-Keys attached with ``kvorum put --lease`` are deleted when the lease expires or is revoked. Programs
-should use ``AsyncClient.lease``, which renews automatically. For a single expiring key, ``kvorum
-put --ttl`` is simpler.
+``kvorum put --lease`` attaches a key to a lease. Programs should use ``AsyncClient.lease``, which
+renews automatically. For a single expiring key, ``kvorum put --ttl`` is simpler.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
     """Hold `wanted` during the block. `title` describes the lock in messages.
 
     Raise Stop if the lock is busy and `wait` is false, if the wait times out, or if the release
-    finds that another client has broken the lock.
+    finds that another client has broken the lock (``kvorum locks break``).
     """
 
     async def report_holder() -> None:

@@ -1,9 +1,9 @@
 """``kvorum member``: list and change the cluster membership.
 
 The operator declares the target membership, and the cluster converges to it in steps that each
-preserve a quorum. Each command prints the recorded change. With ``--wait``, it then shows a
-progress line until the groups have changed. That is the default, except for ``add`` and
-``replace``, whose node must first be started. Ctrl-C stops only the waiting.
+preserve a quorum. Each command prints the recorded change. By default, ``add`` and ``replace`` do
+not wait for the groups to change, because their node must first be started. Ctrl-C stops only the
+waiting.
 
 Unknown member names are rejected here, with a suggestion. Most other errors come from the cluster.
 """

@@ -1,9 +1,9 @@
 """Create data directories for ``kvorum backup restore``, one subprocess per node.
 
 The CLI knows the layout of a local cluster (``local.cluster``). Only ``kvorum-server restore``
-knows the contents of a data directory, and it creates one atomically. ``cluster.json`` is written
-last, so ``kvorum up`` rejects an incomplete restore. If one directory fails, the earlier ones are
-removed.
+knows the contents of a data directory, and it creates one atomically. The list of nodes,
+``cluster.json``, is written last, so ``kvorum up`` rejects an incomplete restore. If one directory
+fails, the earlier ones are removed.
 
 The subprocess reports progress and its final result as JSON lines, and an error or warning as one
 line on standard error.

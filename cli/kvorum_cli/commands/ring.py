@@ -1,6 +1,6 @@
 """``kvorum ring``: show how keys are distributed across nodes, as a table, JSON or SVG.
 
-Like ``status``, it queries the nodes directly and needs no quorum.
+Like ``kvorum status``, the command queries the nodes directly and needs no quorum.
 """
 
 from __future__ import annotations

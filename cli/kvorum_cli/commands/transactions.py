@@ -1,8 +1,7 @@
 """``kvorum transactions``: inspect transactions whose clients are slow or have crashed.
 
-A transaction normally holds its locks for a few milliseconds. These commands show which transaction
-blocks others and for how long. No operator action is needed: the cluster finishes every transaction
-once its client decides or its timeout expires.
+These commands show which transaction blocks others and for how long. No operator action is needed:
+the cluster finishes every transaction once its client decides or its timeout expires.
 
 There is deliberately no command to force an outcome, because the client may already have received a
 commit confirmation. ``resolve`` queries the transaction's primary.

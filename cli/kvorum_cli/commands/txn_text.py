@@ -99,7 +99,6 @@ class Statement:
         return self.words.pop(0)
 
     def take_keyword(self, keyword: str) -> bool:
-        """Consume the next word if it is `keyword`, and return whether it was."""
         if self.words and self.words[0].keyword == keyword:
             self.words.pop(0)
             return True

@@ -4,7 +4,7 @@
 gracefully. ``up --detach`` returns once the cluster is serving. In both cases the next ``up``
 resumes from the data directory.
 
-A crashed node is shown with its last log line, and ``up --detach`` in a second shell restarts it.
+A crashed node is shown with its last log line. ``up --detach`` in a second shell restarts the node.
 ``up`` exits when no node is left.
 """
 

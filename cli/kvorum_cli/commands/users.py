@@ -510,7 +510,7 @@ def _configured_name(accounts: Accounts) -> str:
 
 
 async def _make_admin(client: AsyncClient, name: str) -> None:
-    """Give the user `name` the ``admin`` role, which has all permissions. Idempotent."""
+    """Give the user `name` the `ADMIN` role, creating both if needed. Idempotent."""
     await client.add_role(ADMIN)
     await client.grant(ADMIN, prefix=b"", read=True, write=True, capabilities=CAPABILITIES)
     if name in (user.name for user in (await client.accounts()).users):
