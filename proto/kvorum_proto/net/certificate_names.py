@@ -14,7 +14,7 @@ from kvorum_proto.shorten import shorten
 
 NODE_SUFFIX = ".node.kvorum.internal"
 SAN_KINDS = ("URI", "DNS", "email")
-"""The supported types of subject alternative name (SAN), spelled as OpenSSL prints them."""
+"""The supported types of SAN, spelled as OpenSSL prints them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class Names:
 
 @dataclass(frozen=True, slots=True)
 class SanPattern:
-    """A pattern that extracts a user name from a certificate's subject alternative name (SAN).
+    """A pattern that extracts a user name from a certificate's SAN.
 
     The SAN must be of type ``kind``, and the user name is the text between ``prefix`` and
     ``suffix``.
@@ -108,8 +108,7 @@ def node_host(name: str) -> str:
 def names_in(certificate: Mapping[str, Any] | None, patterns: Sequence[SanPattern] = ()) -> Names:
     """Return the node name or user name in `certificate`, a result of ``getpeercert()``.
 
-    The first of `patterns` that matches is used. If none matches, the user name is the
-    certificate's common name.
+    The first of `patterns` that matches is used.
 
     >>> names_in({"subjectAltName": (("DNS", "db1"), ("DNS", "n1.node.kvorum.internal"))})
     Names(node='n1', user='')

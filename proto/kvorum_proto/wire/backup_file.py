@@ -25,7 +25,7 @@ blocks as well as flipped bits. The trailer detects truncation between blocks. I
 every byte and serves as the checksum of the backup.
 
 A file from etcd's ``Snapshot`` call continues after the trailer, as etcdctl requires: zero bytes up
-to a multiple of 512 bytes, then the SHA-256 of everything before it.
+to a multiple of 512 bytes, then the SHA-256 of all preceding bytes.
 
 For any file contents, reading raises only :class:`BackupError`, apart from I/O errors.
 """
@@ -386,7 +386,6 @@ class BackupWriter(BlockWriter):
         self._counts: list[BackupCount] = []
 
     def begin(self, header: BackupHeader) -> None:
-        """Write the preamble and `header`. Call this first, and only once."""
         self._preamble(MAGIC, FORMAT)
         self._block(BlockKind.HEADER, 0, _encoded(header))
 

@@ -1,8 +1,7 @@
 """Two-way message streams over gRPC, for networks that allow only HTTP/2, such as service meshes.
 
 They are an alternative to the default TCP streams in ``stream.py``, which are faster. Both behave
-the same, except that with gRPC the connecting side cannot send a reason when it ends a stream. Each
-stream has its own connection.
+the same, except that with gRPC the connecting side cannot send a reason when it ends a stream.
 """
 
 import asyncio
@@ -39,8 +38,8 @@ OPTIONS = (
 )
 """The gRPC channel options for a stream.
 
-Each stream gets its own connection, with keepalive timeouts similar to those of kvorum's plain TCP
-streams. Proxy environment variables such as ``http_proxy`` are ignored.
+The local subchannel pool gives each stream its own connection. The keepalive timeouts are similar
+to those in ``stream.py``. Proxy environment variables such as ``http_proxy`` are ignored.
 """
 
 CONNECTION_LOST_STATUSES = (
@@ -88,7 +87,7 @@ class GrpcStream:
             return StreamBroken("the stream is closed")
         code = await self._call.code()
         details = await self._call.details()
-        # Keep the message of an expired token, because the client recognizes the expiry by it.
+        # The client recognizes an expired token by its error message, so keep that message.
         if code in CONNECTION_LOST_STATUSES and TOKEN_EXPIRED not in str(details):
             return StreamBroken("connection closed")
         return StreamBroken(str(details or code.name.lower()), code.name)

@@ -155,10 +155,7 @@ class Stream(asyncio.Protocol):
 
     async def read(self) -> bytes | None:
         """Return the next frame, or None if the peer has ended the stream normally. Raise
-        StreamBroken if the stream has failed.
-
-        If a frame handler was registered with ``deliver_to`` and has raised an exception, re-raise
-        that exception.
+        StreamBroken if the stream has failed. See also ``deliver_to``.
         """
         while not self._frames:
             if self._failure is not None:
@@ -286,9 +283,7 @@ class Stream(asyncio.Protocol):
         if begin and concerns_reader:
             _wake(self._reader)
         if received and self._has_ended:
-            # Data after the end marker means that the peer is disconnecting. A TLS connection
-            # cannot be half-closed, so the peer sends a second end marker instead.
-            self._hang_up()
+            self._hang_up()  # the data is a second end marker
         if self._unread_bytes > UNREAD_BYTES_MAX and not self._is_paused:
             self._is_paused = True
             self._transport.pause_reading()
@@ -303,7 +298,7 @@ class Stream(asyncio.Protocol):
             if len(received) < HEAD.size:
                 return
             if self._has_ended:
-                self._hang_up()  # a TLS peer disconnects by sending a second end marker
+                self._hang_up()  # the data is a second end marker
                 return
             (head,) = HEAD.unpack_from(received)
             del received[: HEAD.size]
@@ -413,10 +408,11 @@ async def dial(
 ) -> Stream:
     """Open a stream to `address` (``host:port``) for an RPC method such as ``KV/Session``.
 
-    The caller must close it. With `tls`, the peer's certificate must match `server_name`, which
-    defaults to the host and may be ANY_NODE. `token` authenticates the caller. Raise StreamBroken
-    on failure, at the latest after CONNECT_SECONDS_MAX plus, with `tls`, TLS_SECONDS_MAX.
-    With `tls`, `on_connect` is called between the TCP connection and the TLS handshake.
+    The caller must close the stream. `token` authenticates the caller. Raise StreamBroken on
+    failure, at the latest after CONNECT_SECONDS_MAX plus, with `tls`, TLS_SECONDS_MAX.
+
+    With `tls`, the peer's certificate must match `server_name`, which defaults to the host and may
+    be ANY_NODE, and `on_connect` is called between the TCP connection and the TLS handshake.
     """
     transport, stream = await _connect(
         address,

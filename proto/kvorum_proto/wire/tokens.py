@@ -13,10 +13,10 @@ TOKENS = 1 << 64
 
 
 def tag_of(key: bytes) -> bytes:
-    """Return the hash tag of `key`: the part of the key that is hashed to choose its partition.
+    """Return the part of `key` that is hashed.
 
     This is the text between the first ``{`` and the next ``}`` if it is not empty, and otherwise
-    the whole key. Keys with the same tag share a partition, so one txn can cover them.
+    the whole key.
 
     >>> tag_of(b"user/{42}/name"), tag_of(b"plain"), tag_of(b"{}empty"), tag_of(b"a{b{c}d}")
     (b'42', b'plain', b'{}empty', b'b{c')

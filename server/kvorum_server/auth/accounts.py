@@ -70,7 +70,6 @@ class AccountTable:
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:
-        """Return a backup's users, roles and revoked certificates, for use in a new cluster."""
         return cls(
             {user.name: user for user in saved.users},
             {role.name: role for role in saved.roles},
@@ -269,9 +268,6 @@ class AccountTable:
         self.revoked_certificates = revoked
 
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
-        """Replace all users and roles. Raise CatalogRejection if auth is enabled and no user with
-        the capability ``users`` would remain.
-        """
         if self.enabled and not _administrators(users.values(), roles):
             raise CatalogRejection(
                 "this change would leave no user who can manage users; give another user a role "

@@ -15,9 +15,7 @@ ADDRESSES_MAX = 10_000
 
 
 class Attempts:
-    """Rate-limits logins by counting the failed ones per client address.
-
-    `now` is monotonic time in seconds.
+    """The recent failures of each address. `now` is monotonic time in seconds.
 
     >>> attempts = Attempts()
     >>> for _ in range(FAILURES_MAX):
@@ -31,7 +29,7 @@ class Attempts:
     def __init__(self) -> None:
         self._expires_at: dict[str, float] = {}
         """The time at which each address's count of failures is back at zero. Each failure
-        postpones it by SECONDS_PER_FAILURE.
+        postpones that time by SECONDS_PER_FAILURE.
         """
 
     def wait_seconds(self, address: str, now: float) -> float:

@@ -295,7 +295,6 @@ def _key_details(
     audited = {write for write in writes if _overlaps(write[0], write[1], prefixes)}
     ordered = sorted(audited) + sorted(writes - audited)
     is_rejected = result is None or result.error.code not in (0, UNCERTAIN)
-    # Every audited key that may have been written is listed, even above KEYS_MAX.
     listed = ordered[: KEYS_MAX if is_rejected else max(KEYS_MAX, len(audited))]
     keys = dict.fromkeys(key for key, _ in listed)
     about: dict[str, object] = {"keys": [_text(key) for key in keys]}

@@ -17,7 +17,7 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 
 class Authorizer:
-    """Checks one user's requests to `group` against the user's permissions.
+    """Applies a user's permissions and limits.
 
     `number` is the user's numeric id. `keys_of_lease` returns the keys attached to a lease.
     `denied` is called for each denied request. `password_owner` is the user's own name if the user
@@ -73,9 +73,7 @@ class Authorizer:
         return True
 
     def user_to_log(self, submission: Submission) -> int:
-        """Return the user id to store with `submission` in the group's log: the sender's, or 0 for
-        a revocation by a user that may revoke any lease.
-        """
+        """Return the user id to store with `submission` in the group's log."""
         # The state machine lets a user revoke only its own leases. A user that can write all keys
         # may revoke any lease, so the command is logged without a user.
         if submission.HasField("lease_revoke") and self._permissions.may_write(*EVERYTHING):

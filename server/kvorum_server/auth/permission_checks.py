@@ -249,8 +249,8 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
             if arm == "range":
                 denial = _read(permissions, operation.range.key, operation.range.range_end)
             elif arm == "delete_range" and not operation.delete_range.atomic:
-                # If earlier operations have used up the txn's key budget, this one deletes nothing
-                # and returns the first key in the range, which is a read.
+                # If earlier operations have reached the limit on keys per txn, this one deletes
+                # nothing and returns the first key in the range, which is a read.
                 key, end = operation.delete_range.key, operation.delete_range.range_end
                 denial = _check_write(permissions, key, end, also_reads=True)
             else:

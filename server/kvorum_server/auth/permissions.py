@@ -17,7 +17,7 @@ IMPLY_STATUS = frozenset({"members", "backup"})
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """The combined permissions of a user's roles, precomputed for a fast check on every request.
+    """Key ranges and capabilities, precomputed for a fast check on every request.
 
     ``reads`` and ``writes`` are the sorted bounds of disjoint ranges. A key is in a range if an odd
     number of bounds is less than or equal to it. If the last range is unbounded, only its start is

@@ -64,8 +64,7 @@ def _strip_braces(name: bytes) -> bytes:
     >>> _strip_braces(b"{nightly}"), _strip_braces(b"{user/7}/edit"), _strip_braces(b"{a}x}")
     (b'nightly', b'{user/7}/edit', b'{a}x}')
     """
-    # The text in braces selects a key's partition. Clients therefore put braces around a name that
-    # has no such text, which keeps all keys of the recipe in one partition.
+    # Clients put braces around a name without a tag, to keep the recipe's keys in one partition.
     #
     # `{a}x}` is left unchanged because it is ambiguous: a client produces it from the name `a}x`,
     # and also from the name `{a}x}`.

@@ -3,8 +3,7 @@
 A token contains the user's numeric id, a number that identifies the current password, and an expiry
 time. It is signed with a key that all nodes share. Nodes do not store tokens.
 
-Many of etcd's clients log in only once, so their tokens are *renewable*: while such a token is in
-use, nodes store a later expiry time for it in the catalog.
+Many of etcd's clients log in only once, so their tokens are renewable.
 
 A token becomes invalid when the password changes, the user is removed, the signing key is replaced
 or auth is disabled. Expiry is checked against the catalog's log time, so it does not depend on the
@@ -121,7 +120,6 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
     kind, number, password_version, end = _CLAIMS.unpack(claims)
     end = max(end, accounts.token_ends.get(claims, 0))
     if log_time >= end:
-        # This node may have missed the renewal of a renewable token.
         error = UnknownToken if kind == _RENEWABLE else InvalidToken
         raise error(TOKEN_EXPIRED)
     return number, password_version, end

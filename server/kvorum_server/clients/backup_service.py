@@ -40,7 +40,7 @@ BUSY_RETRY_MS = 10_000
 
 
 class BackupService:
-    """Serves ``Cluster.Backup`` on the event loop.
+    """The backup streams of one node.
 
     The constructor takes these callbacks:
 
@@ -100,7 +100,7 @@ class BackupService:
             self._streams -= 1
 
     async def _stream(self, parsed: BackupRequest, context: ServicerContext) -> None:
-        if parsed.confirmation:  # a second call, which reports that the client has saved the backup
+        if parsed.confirmation:
             header = self._header()
             if header is not None and 0 < parsed.group <= header.partitions:
                 self._complete(parsed.group)
@@ -167,8 +167,7 @@ class BackupService:
                     message=f"this node holds no data of group {parsed.group} to back up; ask "
                     "another node",
                 )
-            # A large delete (a sweep) runs in several steps, and the state between them must not be
-            # read.
+            # During a sweep, the view would show only a part of an atomic delete.
             if view.saved.revision >= parsed.revision_min and not view.is_sweeping:
                 return header, view
             view.close()

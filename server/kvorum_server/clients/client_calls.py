@@ -1,7 +1,7 @@
 """Handlers of the data calls KV.Session, KV.Watch and KV.Execute.
 
 An invalid frame ends only its own stream, with INVALID_ARGUMENT and a one-line reason. An exceeded
-limit ends it with RESOURCE_EXHAUSTED. A client disconnect ends the stream silently. Any other
+limit ends the stream with RESOURCE_EXHAUSTED, and a client disconnect ends it silently. Any other
 exception on a session or watch stream is a bug and stops the node.
 """
 

@@ -4,9 +4,8 @@ limits and backpressure.
 A node identifies a client by the id of its stream. Request streams (``request_streams.py``) and
 watch streams (``watch_streams.py``) therefore get their ids from the same counter.
 
-A stream starts with the client's hello. The node validates it and replies with its own, which lists
-the cluster's members and partitions. When that information changes, a request stream gets a new
-hello immediately, and a watch stream with its next frame.
+A node sends its hello (``hello.py``) after it has validated the client's. When the node's hello
+changes, a request stream gets the new one immediately, and a watch stream with its next frame.
 """
 
 from collections import Counter, deque
@@ -33,8 +32,8 @@ FRAME_LIST_MAX = 1 << 14
 watches.
 """
 FRAME_REQUESTS_MAX = 1 << 17
-"""The maximum number of requests in one frame. The client library stays below it, because it starts
-a new frame at 1 MiB.
+"""The maximum number of requests in one frame. The client library never sends more, because it
+starts a new frame at 1 MiB.
 """
 
 CONGESTION_DIVISOR = 4
@@ -109,7 +108,7 @@ class ClientStreams:
         return self._last_number
 
     def caller_of(self, number: int) -> RemoteCaller | None:
-        """Return the caller of the stream `number`, or None if it was closed long ago."""
+        """Return the caller of the stream `number`, or None if the stream closed long ago."""
         return self._callers.get(number)
 
     def accounts_changed(self) -> bool:

@@ -163,10 +163,7 @@ class Logins:
     async def token(
         self, name: str, password: str, caller: RemoteCaller, *, is_renewable: bool = False
     ) -> str:
-        """Check a password and return a token for all nodes, or raise LoginRejected.
-
-        `is_renewable` is for etcd's clients, whose tokens are extended when they are used.
-        """
+        """Check a password and return a token for all nodes, or raise LoginRejected."""
         access = self._access
         if access.is_enforced and not access.is_confirmed:
             # If this node was isolated, its log time is old, and a token that it issues may have
@@ -258,7 +255,7 @@ class Logins:
         if not is_correct:
             # The password may have been set so recently that this node does not know it yet.
             # Clients do not retry after a wrong password, so wait for current accounts first. With
-            # a quorum, that takes at most `fresh_ms`; the factor adds a margin.
+            # a quorum, that takes at most `Access.fresh_ms`; the factor adds a margin.
             seconds = 1.5 * access.fresh_ms / 1000 if access.has_leader else 0
             if not await self._confirm(arrived_at, seconds):
                 raise _unconfirmed()
@@ -277,8 +274,8 @@ class Logins:
         digest = hmac.digest(self._secret, password.encode("utf-8", "surrogateescape"), "sha256")
         stored_hash = b"" if user is None else user.password.hash
         attempt = (name, stored_hash, digest)
-        # Attempts from one address are checked in order. Skip the cache while an earlier attempt is
-        # pending, because its failure may force this attempt to wait.
+        # Skip the cache while an earlier attempt from the address is pending, because its failure
+        # may force this attempt to wait.
         if source not in self._latest and attempt in self._known:
             return self._known[attempt]
         task = self._pending.get((source, attempt))

@@ -1,4 +1,4 @@
-"""Relays calls for clients that cannot reach a member (``kvorum_proto/wire/relay.py``).
+"""Handlers of Cluster.Relay and Peer.Relay. ``kvorum_proto/wire/relay.py`` has the handshake.
 
 The relaying node copies frames without parsing them. The member authorizes the client's own
 credentials, so the node's certificate grants the client nothing.

@@ -80,7 +80,6 @@ class RequestStream(ClientStream[Reply]):
         self._close_when_answered()
 
     def answer(self, reply: Reply) -> None:
-        """Queue `reply`. Close the stream if that exceeds ``client_outbox_bytes_max``."""
         self.put(reply, sum(map(len, reply.results)) + RESULT_OVERHEAD_BYTES * len(reply.ids))
         if self.waiting_bytes > self.bytes_max:
             self.is_cut_off = True
@@ -99,7 +98,6 @@ class RequestStream(ClientStream[Reply]):
         result is larger.
 
         A ``ServerHello`` comes first, initially and whenever the members or leaders have changed.
-        Otherwise a client would know no valid address after all nodes have been replaced.
         """
         fits = self.waiting_bytes < FRAME_BYTES_MAX
         replies = self.take()
