@@ -1,4 +1,4 @@
-"""Recognize interrupts: exceptions that stop the application's code from outside.
+"""Distinguish interrupts from ordinary errors.
 
 The time limits of Celery and RQ are plain exceptions that a signal handler raises once. The SDK
 must neither retry after an interrupt nor replace it, because the application would never see it.

@@ -21,7 +21,6 @@ from kvorum._types import Bytes, Duration
 from kvorum_proto import command_pb2 as wire
 
 RESERVED = b"\x00"
-"""The prefix of reserved keys."""
 FIRST_KEY = b"\x01"
 """The lowest possible user key."""
 TO_THE_END = b"\x00"

@@ -34,7 +34,7 @@ def sync_directory(path: Path) -> None:
 
 
 def make_durably(path: Path, mode: int = 0o777) -> None:
-    """Create the directory `path` with `mode`, and its missing parents. Raise OSError.
+    """Create the directory `path` with `mode`, and its missing parents, or raise OSError.
 
     The parent of each new directory is synced. Otherwise a power failure could lose the directory,
     including the files in it that were synced.

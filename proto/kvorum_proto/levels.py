@@ -22,7 +22,7 @@ EXPECTED_FIRST_LEVEL: Final = 2
 FORGOTTEN_OUTCOME_LEVEL: Final = 2
 """A transaction whose record was deleted has an unknown outcome, and its locks are released."""
 REQUEST_IDS_LEVEL: Final = 3
-"""Groups store request ids."""
+"""Groups store the ``request_id`` of a write (see ``store.proto``), to detect its retries."""
 USERS_LEVEL: Final = 4
 """The catalog stores users and roles, and commands name their user."""
 
@@ -31,7 +31,7 @@ USERS_LEVEL: Final = 4
 BACKUP_TIMES_LEVEL: Final = 5
 """The catalog stores the times of backups, so that every node knows them."""
 BOOTSTRAP_LEVEL: Final = 5
-"""From this level on, the bootstrap record sets a new cluster's level instead of a log entry."""
+"""From this level on, a new cluster gets its level from the bootstrap record, not a log entry."""
 COMPLETE_GETS_LEVEL: Final = 5
 """A txn is rejected if a get exceeds the response limits, instead of returning no item."""
 DELETE_STEP_LEVEL: Final = 5
@@ -110,7 +110,7 @@ REMOVED_NAMES_LEVEL: Final = 7
 """The names of removed users are kept."""
 SWEEP_BUDGET_LEVEL: Final = 7
 """A large atomic delete no longer counts against the ``range_keys_max`` of its txn's other
-operations, and it is limited in bytes.
+operations. The delete is limited in bytes.
 """
 UNDO_HISTORY_LEVEL: Final = 7
 """The history records its own size, and etcd's ``Compact`` only hides revisions."""
@@ -126,7 +126,7 @@ EXPIRY_HISTORY_LEVEL: Final = 8
 FORMAT_5_LEVEL: Final = 8
 """Rows are marked as format 5, which release 0.5 rejects, as with `FORMAT_4_LEVEL`."""
 LEASE_ID_RUNS_LEVEL: Final = 8
-"""The search for an unused lease id skips a run of taken ids in growing steps."""
+"""The search for an unused lease id skips consecutive used ids in growing steps."""
 MANY_PARTITIONS_LEVEL: Final = 8
 """Generated lease ids differ between partitions even if there are more than 1,024."""
 OVERDUE_KEYS_LEVEL: Final = 8

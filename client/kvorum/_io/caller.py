@@ -243,7 +243,7 @@ class Caller:
         batch = CommandBatch(submissions=[command])
         try:
             _, future = self.start_idempotent(route, batch, decoder, None)
-        except KvorumError:  # the client is closed or has too many pending calls
+        except KvorumError:
             return None
         self._keep_in_background(future)
         return future
@@ -286,8 +286,7 @@ class Caller:
     async def finish_all(
         self, calls: Sequence[Pending[T]], *, has_written: bool = False
     ) -> list[T]:
-        """Wait for all `calls`, and return their results in order, or raise the first
-        `UnknownOutcome` or else the first error.
+        """Wait for all `calls`, and return their results in order, or raise their `first_error`.
 
         If a write succeeded, here or earlier (`has_written`), `Unavailable` and `DeadlineExceeded`
         become `UnknownOutcome`, because they would claim that nothing was written.

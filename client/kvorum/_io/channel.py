@@ -102,7 +102,7 @@ class Dialled(Protocol):
 class DirectStream(Protocol):
     """A frame stream that can send without awaiting and deliver received frames to a callback.
 
-    This avoids a switch to a reader or writer task. See `kvorum_proto/wire/stream.py`.
+    This avoids a switch to a reader or writer task.
     """
 
     is_full: bool

@@ -59,7 +59,7 @@ class Connections:
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
-        """Return the pump for requests. Raise `ClientClosed` after `close` or a fork."""
+        """Return the `Pump` for requests. Raise `ClientClosed` after `close` or a fork."""
         if self.on_use is not None:
             self.on_use()
         self._leave_closed_loop()
@@ -78,7 +78,7 @@ class Connections:
         return pump
 
     def watch_pump(self) -> Pump[WatchedFrame]:
-        """Return the pump for watches. Raise `ClientClosed` after `close` or a fork."""
+        """Return the `Pump` for watches. Raise `ClientClosed` after `close` or a fork."""
         if self.on_use is not None:
             self.on_use()
         self._leave_closed_loop()
@@ -205,7 +205,6 @@ class Connections:
                     closing.exception()  # keeps asyncio from logging the error
 
     def become_inherited(self) -> None:
-        """Make this client unusable in a forked child process."""
         self._unusable_reason = INHERITED
         self._inherited += (self._pump, self._watch_pump, self._lookups)
         self._pump = self._watch_pump = self._lookups = None

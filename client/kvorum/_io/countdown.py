@@ -1,7 +1,7 @@
 """Measure how much of a call's timeout remains after a preparatory request.
 
-Unlike `stepped_timeout`, a countdown cancels nothing. Each request must reach its own deadline,
-because only the dispatcher can determine whether its outcome is unknown.
+Unlike `asyncio.timeout`, a countdown cancels nothing. Each request must reach its own deadline,
+because only `_core.dispatch` can determine whether the request's outcome is unknown.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ STEP_SECONDS = 0.1
 class StepCounter:
     """Counts steps while a countdown is running. A blocked event loop adds at most one step.
 
-    A client's countdowns share this timer, because thousands of timers would overload the loop.
+    A client's countdowns share one timer, because thousands of timers would overload the loop.
     """
 
     def __init__(self) -> None:

@@ -31,7 +31,7 @@ LOGGER.addHandler(logging.NullHandler())
 
 
 async def resolve_name(name: DnsName) -> Answer:
-    """Resolve `name` with the system's DNS servers, or the server that it specifies."""
+    """Resolve `name` with the system's DNS servers, or the server that `name` specifies."""
     from kvorum_proto.net.lookup import look_up  # dnspython is slow to import
 
     return await look_up(name)

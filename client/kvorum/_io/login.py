@@ -64,8 +64,7 @@ class Login:
     """A client's credentials: a user name with a password or a TLS certificate, or a login token
     that the application supplied.
 
-    `password` is None for a user who relies on a certificate. `password_file` is read again when a
-    node rejects the password.
+    `password` is None for a user who relies on a certificate.
     """
 
     def __init__(
@@ -86,8 +85,8 @@ class Login:
         the last login showed that the node issues no tokens.
         """
         self._logins: dict[asyncio.Task[str | None], str] = {}
-        """The login tasks and their addresses, oldest first. Several can run concurrently if a node
-        is slow to respond. The first task that gets a token cancels the others.
+        """The login tasks and their addresses, oldest first. The first task that gets a token
+        cancels the others.
         """
         self._dials: dict[str, DialPlain] = {}
         """The addresses at which to renew the token, least recently used first."""
@@ -177,7 +176,7 @@ class Login:
         own = [task for task in logins if logins[task] == address]
         wait_seconds = wait_until - asyncio.get_running_loop().time()
         # Concurrent connections share their logins until the event loop time `wait_until`. A login
-        # at another node helps only if it returns a token, which is valid at all nodes.
+        # at another node helps only if it returns a token.
         may_share = bool(logins if self._expects_token else own) and wait_seconds > 0
         may_start = len(own) < logins_max
         if may_start and not may_share:

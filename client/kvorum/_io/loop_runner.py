@@ -1,6 +1,6 @@
 """The event loop of a blocking client, and the operating-system thread that runs it.
 
-Nothing here refers to the blocking objects, so that they can be garbage collected. Work reaches the
+Nothing here refers to the client's twins, so that they can be garbage collected. Work reaches the
 loop through a private queue and socket, because `call_soon_threadsafe` ignores any `OSError` while
 it wakes the loop. That would include a `TimeoutError` that a signal handler raises.
 """
@@ -85,7 +85,7 @@ class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `
 
 
 class LoopRunner:
-    """Runs an event loop from `start` until `closing` is set, and then awaits `close` in it."""
+    """Runs an event loop from `start` until `closing` is set, and then awaits `close`."""
 
     def __init__(self, close: Callable[[], Awaitable[None]]) -> None:
         self.process = current_process()
@@ -95,9 +95,7 @@ class LoopRunner:
         self.closing = asyncio.Event()
         self.ended: Inbox[None] = Inbox()
         self.thread: dict[str, int] = {}
-        """Maps "id" to the loop's thread once that has started. If several threads start, the
-        atomic `setdefault` selects one of them without a lock.
-        """
+        """Maps "id" to the loop's thread once that has started."""
         self._close = close
         self._is_started = self._has_ended = False
         self._waker: _socket.socket | None = None
@@ -154,7 +152,8 @@ class LoopRunner:
 
     def _serve(self, failed: Callable[[Exception], object]) -> None:
         own = thread_id()
-        # `start` may have started several threads. Only the first one runs the loop.
+        # If `start` has started several threads, the atomic `setdefault` selects one of them
+        # without a lock.
         if self.thread.setdefault("id", own) != own or self._has_ended:
             return
         with ExitStack() as stack:

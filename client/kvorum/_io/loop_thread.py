@@ -140,7 +140,7 @@ class LoopCall(Generic[T]):
         self._callbacks.put(callback)
 
     def answer(self) -> T:
-        """Return or raise the outcome of `work`. Raise `ClientClosed` if it did not finish."""
+        """Return or raise the outcome of `work`. Raise `ClientClosed` if `work` did not end."""
         if self._start_error is not None:
             raise self._start_error
         if not self.is_over or self._task is None or self._task.cancelled():
@@ -177,7 +177,7 @@ def waiting_frame() -> FrameType | None:
 
 
 def current_owner() -> object:
-    """Return the thread, greenlet or task that called the SDK, and owns the locks it acquires."""
+    """Return the thread, greenlet or task that called the SDK, and owns any acquired locks."""
     call = _current_call.get(None)
     if call is not None:
         return call.owner
@@ -281,8 +281,8 @@ class LoopThread:
     def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
         """Run `work` in the loop's thread, and return its result.
 
-        On an interrupt, cancel `work`, or run `undo` if `work` has finished, and wait for this
-        cleanup. A second interrupt ends the wait.
+        On an interrupt, wait for the cleanup of `LoopCall.abandon`. A second interrupt ends the
+        wait.
         """
         self._check()
         call = self.call(work, undo)

@@ -29,8 +29,8 @@ def _wiped_on_fork() -> memoryview | None:
 _generation = 0
 """Added to the process id. Grows by more than any id with each fork that runs Python's hooks."""
 _cached = _wiped_on_fork()
-"""A cell with the result of `current_process`, or 0. Every read of a `View` calls that function,
-and a system call would cost more than the read itself.
+"""A cell with the result of `current_process`, or 0. Every read of a `kvorum.View` calls that
+function, and a system call would cost more than the read itself.
 """
 
 

@@ -143,7 +143,7 @@ class FrameQueue:
         return frame
 
     def clear_congestion(self) -> bool:
-        """End the link's congestion if the queue has drained enough, and return whether it did."""
+        """Clear `congested` if the queue has drained enough. Return whether the flag changed."""
         if self._link.congested and self._size <= OUTBOX_BYTES_MAX:
             self._link.congested = False
             return True

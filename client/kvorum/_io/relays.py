@@ -99,7 +99,7 @@ class Relays:
 
     def _is_member(self, address: str) -> bool:
         # Any address other than an endpoint counts as a member, because a status request can find
-        # members that the directory does not know.
+        # members that `_core.directory` does not know.
         directory = self.dispatcher.directory
         return address in directory.members or address not in directory.endpoints()
 
@@ -109,7 +109,7 @@ class Relays:
     def _may_need_relay(self, address: str, method: str) -> bool:
         if self._is_outside(address):
             return True
-        if address not in self._dialled_at:  # it has accepted a connection, or its relay failed
+        if address not in self._dialled_at:  # the node accepted a connection, or its relay failed
             return False
         # The methods other than `STREAM_METHODS` are the administrative calls.
         return method not in STREAM_METHODS or self._is_required(address)
@@ -117,10 +117,9 @@ class Relays:
     def _is_required(self, address: str) -> bool:
         directory = self.dispatcher.directory
         now = _now()
-        # Other nodes still name the member as a leader, so it is alive.
+        # A member that was named as a leader this long after the first attempt is alive.
         if directory.named_at.get(address, 0.0) - self._dialled_at[address] > FAILOVER_SECONDS:
             return True
-        # Otherwise the member is required if every replica of one of its groups is unreachable.
         lost = {
             member for member, since in self._dialled_at.items() if now - since > FAILOVER_SECONDS
         }

@@ -1,7 +1,7 @@
 """OpenTelemetry spans for the SDK's methods, following the conventions for database clients.
 
 If OpenTelemetry is not installed, the methods are not wrapped at all. If it is installed, the
-wrappers do nothing until the application has imported it and set a tracer provider.
+wrappers do nothing until the application has imported OpenTelemetry and set a tracer provider.
 
 Spans contain no keys, values, credentials or exception messages, since messages may quote values.
 """

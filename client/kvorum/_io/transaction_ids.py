@@ -13,7 +13,7 @@ LIFETIME_SECONDS_MAX = 30.0
 async def new_identity(
     caller: Caller, primary: int, deadline: float, ticket: bytes = b""
 ) -> TransactionId:
-    """Return the id of a new commit attempt whose primary is the group `primary`.
+    """Return the id of a new commit attempt.
 
     The attempt expires at the event loop time `deadline`, or after `LIFETIME_SECONDS_MAX` if that
     is sooner. The id starts with `ticket`, by which nodes recognize the attempt's reservation.

@@ -39,7 +39,7 @@ def close_from_sync_code(client: AsyncClient) -> None:
 def close_on_own_loop(
     connections: Connections, close: Callable[[], Coroutine[None, None, None]]
 ) -> None:
-    """Run `close` on the event loop of `connections`, or on a temporary one if that is closed."""
+    """Run `close` on the event loop of `connections`, or on a temporary loop if none is open."""
     pump = connections._pump or connections._watch_pump
     if pump is None or pump.loop.is_closed():
         # Unlike asyncio.run, this does not replace the thread's current event loop.

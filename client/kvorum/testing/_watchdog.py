@@ -1,8 +1,8 @@
 """A small process that kills a test cluster and deletes its data when the test process ends.
 
 The nodes join the watchdog's process group. Cleanup therefore also works if the test process is
-killed with SIGKILL, and if a node is paused. This file runs as a script and imports only the
-standard library.
+killed with SIGKILL, and if a node is paused. This file runs as a script without site-packages, so
+it can import only the standard library.
 """
 
 import os
