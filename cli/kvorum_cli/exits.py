@@ -82,10 +82,7 @@ def unreachable_hint(*, endpoints_given: bool) -> str:
 
 
 def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop:
-    """Convert an SDK error to a `Stop` exception with the matching exit code and message.
-
-    `subject` names the command and its argument, which the server's errors omit.
-    """
+    """Convert `error`. `subject` names the command and its argument, which server errors omit."""
     line = str(error) or type(error).__name__
     match error:
         case ArchiveError():

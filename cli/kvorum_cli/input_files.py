@@ -27,7 +27,7 @@ def standard_output() -> BinaryIO:
 
 @contextmanager
 def open_input(file: str | Path) -> Iterator[BinaryIO]:
-    """Open `file`, or standard input if it is ``-``. Raise Stop if it is not readable."""
+    """Open `file`, or raise Stop if it is not readable."""
     if str(file) == STANDARD_INPUT:
         if not sys.stdin.buffer.readable():
             raise Stop(Exit.INPUT_OUTPUT, "standard input is closed or not readable")

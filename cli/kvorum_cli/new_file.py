@@ -24,7 +24,7 @@ def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
 
 @contextmanager
 def guarded_write(file: Path, *, force: bool) -> Iterator[None]:
-    """Apply the checks of `new_file` to a block that stages `file` itself."""
+    """Apply the checks of `new_file` to a block that creates its own temporary file."""
     if file.exists() and not file.is_file():
         raise Stop(Exit.REFUSED, f"{file} is not a regular file; choose another path")
     if file.exists() and not force:

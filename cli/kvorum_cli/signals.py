@@ -17,7 +17,6 @@ REPEAT_SECONDS = 1.0
 
 
 def available_signals(*names: str) -> tuple[int, ...]:
-    """Return the numbers of the signals `names`, omitting those that this system does not have."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
@@ -36,7 +35,7 @@ def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) ->
 def exiting_on_termination() -> Iterator[None]:
     """Raise `SystemExit` on SIGTERM or SIGHUP during the block, so that its cleanup runs.
 
-    Further signals are ignored for `REPEAT_SECONDS`. After that, they end the process immediately.
+    Another signal after `REPEAT_SECONDS` ends the process immediately.
     """
     code = 0
     received_at = 0.0

@@ -69,7 +69,7 @@ class ClusterEndpoints:
                 await self.refresh(client)
                 has_reached = True
 
-        # `refresh` waits until the client has connected, so run it in the background.
+        # The block must not wait for the client's first connection.
         refreshing = asyncio.create_task(first_refresh())
         try:
             yield

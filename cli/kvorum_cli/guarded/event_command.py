@@ -2,7 +2,7 @@
 
 A termination signal is forwarded to the running command. When the command and its descendants have
 exited, this process terminates with the same signal. Processes that ignore the signal are killed
-after a grace period. An environment marker (see ``watchdog``) identifies them even after their
+after a grace period. `watchdog.MARKER_VARIABLE` identifies them even after their
 shell has exited.
 """
 

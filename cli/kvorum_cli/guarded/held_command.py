@@ -2,7 +2,7 @@
 
 Each of these is held through a lease. The CLI knows the earliest time at which the lease can
 expire, even if the cluster is unreachable. If the lease is not renewed, the command gets SIGTERM
-shortly before that time. It gets SIGKILL just before another client could take over. The command
+shortly before that time, and SIGKILL just before another client could take over. The command
 runs in its own process group, and the signals go to the whole group.
 
 A ``watchdog`` process sends these signals, so they are sent even if this process is killed. To its
@@ -58,8 +58,9 @@ DRIFT_SHARE = 0.001
 
 
 class Schedule(NamedTuple):
-    """When to stop a command whose lease is not being renewed. It gets SIGTERM when
-    ``terminate_at`` seconds of the lease remain, and SIGKILL when ``kill_at`` seconds remain.
+    """When to stop a command whose lease is not being renewed.
+
+    ``terminate_at`` and ``kill_at`` are the lease's remaining seconds at SIGTERM and at SIGKILL.
     """
 
     terminate_at: float
@@ -76,7 +77,7 @@ class Schedule(NamedTuple):
         )
 
     def pause(self, remaining: float) -> float:
-        """Return the seconds until the next check of the lease, or 0 if it is about to expire."""
+        """Return the seconds until the next check, or 0 if the lease is about to expire."""
         return max(0.0, min(self.poll_interval, remaining - self.terminate_at))
 
 
@@ -177,7 +178,7 @@ class HeldCommand:
         read_end, write_end = os.pipe()
         os.set_inheritable(read_end, True)
         self._variables = open(write_end, "wb")  # noqa: SIM115 - closed after the write
-        """The pipe on which the launcher waits for the command's environment variables."""
+        """The pipe on which ``launcher.py`` waits for the command's environment variables."""
         self._process = subprocess.Popen(
             [*BARE_PYTHON, launcher.__file__, str(read_end), path, *command],
             stdin=stdin,
@@ -252,7 +253,7 @@ class HeldCommand:
     async def _wait_for_children(self, seconds: float, loss: asyncio.Task[bool]) -> None:
         """Wait for the processes that outlive the command, and report those that remain."""
         deadline = watchdog.now() + seconds
-        # Ctrl-C reaches only the command, so this process must infer it from the exit code.
+        # Ctrl-C reaches only the command, so infer the stop signal from its exit code.
         if self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS:
             self._is_stopping = True
         # One scan can miss a process whose parent forks and exits during the scan.

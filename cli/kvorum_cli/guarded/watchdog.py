@@ -1,14 +1,13 @@
 """A small process that kills a command when its deadline is no longer extended.
 
 ``kvorum lock`` could be killed or paused while its command continues and another client acquires
-the lock. It therefore starts a watchdog and sends it deadlines through a pipe. If the pipe closes,
+the lock. The CLI therefore sends deadlines to a watchdog through a pipe. If the pipe closes,
 the command gets SIGTERM, and SIGKILL after GRACE_SECONDS or at the deadline. If the deadline
 passes, the command gets SIGKILL and the watchdog exits with OVERDUE.
 
 An isolated interpreter runs this file as a script with two arguments. The first is the command's
-process group ID. The second is a unique string in the command's environment, by which the watchdog
-finds the command's descendants. The script imports very little, to start quickly and use little
-memory.
+process group ID. The second is the command's value of `MARKER_VARIABLE`. The script imports very
+little, to start quickly and use little memory.
 """
 
 import math
@@ -21,7 +20,6 @@ import time
 from collections.abc import Iterable, Iterator
 
 GRACE_SECONDS = 5.0
-"""The time between SIGTERM and SIGKILL, if the deadline allows it."""
 POLL_SECONDS = 0.01
 WAIT_SECONDS_MAX = 0.5
 OVERDUE = 3
@@ -49,10 +47,7 @@ def new_marker() -> str:
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
-    """End the process `group` when the latest deadline on `pipe` passes or the pipe closes.
-
-    Return the exit code: OVERDUE if the deadline passed, else 0.
-    """
+    """Enforce the deadlines from `pipe` on the process `group`. Return this script's exit code."""
     until = math.inf
     while read := _next(pipe, until):
         (until,) = DEADLINE.unpack(read[-DEADLINE.size :])  # only the latest deadline counts
@@ -94,9 +89,8 @@ def end(leader: int, marker: str, until: float) -> None:
 def groups_below(leader: int, marker: str = "") -> set[int]:
     """Return the process group IDs of the process with the PID `leader` and of its descendants.
 
-    A descendant whose parent has exited is recognized by the string `marker` in its environment.
-    Such a descendant is not found if it has started a new POSIX session, as daemons do, or if it
-    belongs to another user.
+    An orphaned descendant is not found if it has started a new POSIX session, as daemons do, or if
+    it belongs to another user.
     """
     # There can be several groups: interactive shells and the `timeout` command create new ones.
     return {leader, *process_tree_of([leader], marker).values()}

@@ -177,7 +177,7 @@ class ClusterOptions:
         )
 
     def check(self, present: Manifest, directory: Path) -> None:
-        """Raise Stop if the options given to ``kvorum up`` conflict with the existing cluster."""
+        """Raise Stop if these options conflict with the existing cluster."""
         if self.nodes is not None and self.nodes > len(present.nodes):
             raise Stop(
                 Exit.USAGE,
@@ -282,9 +282,8 @@ class LocalCluster:
     def processes(self) -> dict[str, set[int]]:
         """Return the process IDs of each running node, and reap exited children.
 
-        A node that was started twice has two IDs for a moment. Nodes are found by their command
-        lines. Children are also found by PID, because a new process's command line may not be
-        visible yet.
+        A node that was started twice has two IDs for a moment. Children are also found by PID,
+        because a new process's command line may not be visible yet.
         """
         alive = {child.pid for child in self._children if child.poll() is None}
         lines = command_lines()
@@ -315,9 +314,9 @@ class LocalCluster:
         self._save()
 
     def exclude_lost_nodes(self) -> list[str]:
-        """Drop the nodes that ``recover --force-new-cluster`` excluded, and return their names.
+        """Drop the nodes that ``kvorum-server recover --force-new-cluster`` excluded.
 
-        Raise Stop if one of them is still running.
+        Return their names. Raise Stop if one of them is still running.
         """
         left_out = []
         running = self.running()
@@ -508,7 +507,7 @@ class LocalCluster:
         )
         if found is None:
             return False
-        # Resolve the path in the process's root: in a container it may be another directory.
+        # Resolve the path in the process's root, because a container has its own file system.
         root = f"/proc/{pid}/root"
         place = f"{root}{found[2]}" if os.access(f"{root}/", os.X_OK) else found[2]
         try:

@@ -1,7 +1,6 @@
 """TLS certificates of a local cluster: the CA, one per node and one for the current user.
 
-They are stored in the cluster's directory. Missing or expiring certificates are issued
-automatically before the nodes start.
+They are stored in the cluster's directory, and issued automatically before the nodes start.
 """
 
 from __future__ import annotations

@@ -30,9 +30,7 @@ Finding = tuple[str, str, str]
 
 
 def findings(directory: Path) -> Iterator[Finding]:
-    """Yield problems with this machine's disk, open-file limit and clock. The measurements take up
-    to three seconds.
-    """
+    """Run all checks, which takes up to about three seconds."""
     offset = time.time() - boot_time()
     try:
         yield from _disk_findings(directory)

@@ -5,8 +5,7 @@ place. Otherwise it is printed once, when the cluster is serving. In the foregro
 follows for each change of a node's role or state.
 
 The nodes started here are stopped on return, even after an exception. Only :func:`run_detached`
-leaves them running, if at least one node knows a leader for each of its groups. It never stops
-nodes that were already running.
+can leave them running, and it never stops nodes that were already running.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ estimated from the size of the previous page.
 
 
 class EtcdStore:
-    """The `Store` for etcd's API, which has no partitions. All keys count as partition 1.
+    """Counts all keys as partition 1, because etcd's API has no partitions.
 
     `probe_key` is any key that the user may read. `connect` reads it to get the cluster ID.
     """

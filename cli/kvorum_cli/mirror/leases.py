@@ -12,11 +12,10 @@ CONCURRENT_REQUESTS_MAX = 32
 
 
 class Leases:
-    """Copies the source cluster's leases to the destination cluster, with the same TTL and the id
-    that `copied_lease` returns.
+    """The copied leases. Each has the TTL of its original and the id that `copied_lease` returns.
 
-    A background task in the task group `tasks` renews each copy until the original lease ends. The
-    copy is then left to expire. It is not revoked, because other keys may be attached to it.
+    The renewals run in `tasks`. When an original ends, its copy is left to expire instead of being
+    revoked, because other keys may be attached to the copy.
     """
 
     def __init__(

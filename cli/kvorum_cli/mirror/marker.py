@@ -1,7 +1,7 @@
 """Marker keys, with which ``kvorum mirror`` distinguishes its own writes from those of others.
 
-The mirror keeps one bookkeeping key, the marker, in each partition of the destination. It writes in
-txns that check the marker's value and replace it. This has three effects:
+The mirror keeps one bookkeeping key, the marker, in each partition of the destination. Each write
+is a txn that checks and replaces the marker's value. This has three effects:
 
 - A write that is delayed or retried cannot be applied after a later one.
 - When a second mirror replaces the marker, the writes of the first one fail.
@@ -69,7 +69,7 @@ class Marker(NamedTuple):
     def covers(self, entry: KeyState) -> bool:
         """Return whether the change `entry` is known not to be a conflict."""
         return (
-            entry.revision <= self.checked  # an earlier check for conflicts included this revision
+            entry.revision <= self.checked
             # In the other two cases, the mirror made the change itself.
             or entry.revision in (self.revision, *self.own_revisions)
             or digest(entry.key) == self.large_key

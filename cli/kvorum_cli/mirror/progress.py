@@ -18,8 +18,8 @@ class Progress:
     """The state and counters of a mirror. The field names are the keys of the JSON output."""
 
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
-    """The mirror is "waiting" between attempts, "done" after ``--once`` has completed, and
-    "stopped" after a signal.
+    """The mirror is "waiting" between attempts (see ``session``), "done" after ``--once`` has
+    completed, and "stopped" after a signal.
     """
     compared: int = 0
     """The number of source keys that the current attempt has compared with the destination."""

@@ -69,7 +69,10 @@ async def compare(
 
 
 class Runner:
-    """Runs attempts until a signal arrives, or with `once`, until the initial copy is complete."""
+    """Runs one `Session` after another until a signal arrives.
+
+    With `once`, the run ends when the initial copy is complete.
+    """
 
     def __init__(
         self, source: Store, destination: Store, scope: Scope, display: Display, *, once: bool

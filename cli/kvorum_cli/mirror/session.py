@@ -154,8 +154,8 @@ class Session:
                     await self._buffer.join()
 
     async def _watch_destination(self, after: Revisions) -> None:
-        """Pass each conflict after the revisions `after` to `_handle_foreign_change`."""
-        # For each partition, the revision of its last change and the marker at that revision.
+        """Handle the changes that other clients make to mirrored keys after revisions `after`."""
+        # For each partition, the revision of its last change and the `Marker` at that revision.
         markers: dict[int, tuple[int, Marker]] = {}
         async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:
             async for changes in watch:
@@ -191,7 +191,7 @@ class Session:
                 await self._writer.write(await self.leases.prepare([current]))
 
     async def _report(self) -> None:
-        """Show the progress periodically, and check for a restored source or a takeover."""
+        """Show the progress periodically, and check for a restored source or a second mirror."""
         progress = self._progress
         lag = Lag()
         while True:

@@ -8,7 +8,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_proto.wire.tokens import partition_of
 
 Revisions: TypeAlias = dict[int, int]
-"""A revision for each partition. Partitions start at 1, and an etcd cluster has only that one."""
+"""A revision for each partition. Partitions are numbered from 1, and etcd has only one."""
 
 PROGRESS_SECONDS = 0.5
 """How often a watch asks the server for a progress notification."""
@@ -124,7 +124,6 @@ class Store(Protocol):
 
 
 def partition_in(store: Store, key: bytes) -> int:
-    """Return the number of the partition of `store` that holds `key`."""
     return partition_of(key, store.partitions) + 1 if store.partitions > 1 else 1
 
 

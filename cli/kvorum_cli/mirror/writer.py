@@ -13,7 +13,7 @@ from kvorum_cli.mirror.scope import quoted
 from kvorum_cli.mirror.store import Invalid, KeyState, LeaseMissing, Rejected, Store, partition_in
 
 TXN_KEYS_MAX = 126
-"""The default limit of 128 operations per txn, minus two for the marker's comparison and put."""
+"""The default limit of 128 operations per txn, minus the two that `Markers.write` adds."""
 TXN_BYTES_MAX = 1 << 20
 
 

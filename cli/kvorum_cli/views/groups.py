@@ -52,7 +52,6 @@ def names_of(statuses: Sequence[NodeStatus]) -> dict[int, str]:
 
 
 def group_table(target: Console, statuses: Sequence[NodeStatus]) -> Table:
-    """Return one row per group: its log if there is one partition, and otherwise its replicas."""
     groups = known_groups(statuses)
     if sum(group.group != CATALOG_GROUP for group in groups) <= 1:
         return side_by_side(target, LOG_COLUMNS, list(map(log_row, groups)))

@@ -1,10 +1,7 @@
 """Format keys and values, which are bytes, as text or JSON.
 
-Listings always escape invalid UTF-8, control characters and backslashes. A single value
-(`write_value`) is escaped only if it is binary and written to a terminal. Escaping is lossless:
-``kvorum txn`` accepts the same escapes in quoted strings.
-
-In JSON, bytes that are not UTF-8 are encoded as base64 and marked by an ``..._encoding`` field.
+Listings always escape invalid UTF-8, control characters and backslashes. ``kvorum txn`` accepts the
+same escapes in quoted strings. For a single value, see `write_value`.
 """
 
 from __future__ import annotations

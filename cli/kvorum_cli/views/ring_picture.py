@@ -141,7 +141,7 @@ def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> st
 
 
 def _nodes(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
-    """Yield one row per node, with a bar for its replicas and a darker one for its leaderships."""
+    """Yield one row per node, with a bar for its replicas and an opaque one for its leaderships."""
     left = NODES_LEFT
     yield text(left, 56, "Replicas by node", size=20, weight=700)
     legend = "outer ring: leaders; inner rings: other replicas"

@@ -2,7 +2,7 @@
 
 ``kvorum up`` and ``kvorum status`` show the same columns, with one :class:`NodeView` per row. With
 several partitions, ROLE shows how many groups the node leads, COMMIT and APPLIED are sums, and TERM
-and LAG are maxima. The catalog (group 0) affects only the STATE column.
+and LAG are maxima. The catalog affects only the STATE column.
 
 On a terminal, tables fit its width. Redirected output is `PLAIN_WIDTH` columns wide, so that each
 row stays on one line for ``grep`` and ``awk``.
@@ -82,7 +82,6 @@ class NodeView:
 
     @property
     def role(self) -> str:
-        """The node's consensus role or, with several groups, the number of groups that it leads."""
         roles = [group.role for group in self.groups]
         if len(roles) > 1:
             return f"leads {roles.count('leader')} of {len(roles)}"
