@@ -117,7 +117,7 @@ class BackupMethods(KeyValue):
         """Write a consistent snapshot of the whole cluster to a file.
 
         The backup contains every write that was acknowledged before the call. With several
-        partitions, writers wait for a few milliseconds while it starts.
+        partitions, writers wait for a few milliseconds while the backup starts.
 
         If the copy fails, a path is left unchanged. An open file is left incomplete, and a restore
         rejects it. If a node fails during the copy and `source` is omitted, the backup restarts up
@@ -132,7 +132,7 @@ class BackupMethods(KeyValue):
                 partitions are saved as empty, and the file is marked as partial.
             progress: Called with the number of items and bytes written so far.
             store: A plain function that is called in a thread when the file is complete, for
-                example to upload it. If it raises, the nodes do not record the backup's time.
+                example to upload it. If `store` raises, the nodes do not record the backup's time.
             timeout: The timeout in seconds for each request, not for the whole backup. A node
                 always gets at least 15 seconds to send the next chunk of data.
 
@@ -181,10 +181,8 @@ async def saving_backup(
 async def _run_with_restarts(
     new_backup: Callable[[], "_Backup"], file: BackupFile
 ) -> tuple["_Backup", BackupSummary]:
-    """Run a backup to `file`. Restart the backup after a node failure, provided that `file`
-    can be rewound and the caller has not chosen the node.
-
-    For example, a node that reads corrupt data stops, and another one takes over its groups.
+    """Run a backup to `file`. If a node fails, restart the backup if possible, because other nodes
+    take over its groups. For example, a node stops if the backup makes it read corrupt data.
     """
     # `seekable` is not enough: a compressing wrapper returns True, but cannot seek backwards.
     plain = io.FileIO | io.BufferedWriter | io.BufferedRandom | io.BytesIO
@@ -268,7 +266,6 @@ class _Backup:
         """Whether the copy has begun, and other nodes could serve it."""
 
     async def run(self) -> BackupSummary:
-        """Write the whole backup. The partitions in `without` are written as empty."""
         table = await self._caller.table("backup", self._timeout)
         if unknown := self._without.difference(table.groups):
             raise InvalidRequest(f"the cluster has no partition {min(unknown)}")

@@ -1,8 +1,6 @@
 """The methods of `AsyncClient` for the cluster's members, limits, feature level and leaders.
 
-A call that changes the membership returns once the cluster has durably recorded the target. The
-cluster then carries out the change in small steps, and `membership` reports the progress. These
-calls are idempotent, so they can be retried after `UnknownOutcome`.
+Calls that change the membership are idempotent, so they can be retried after `UnknownOutcome`.
 """
 
 import asyncio
@@ -45,8 +43,8 @@ class MemberMethods(KeyValue):
         """Return the members, the added nodes that have not joined yet, and the progress of
         membership changes.
 
-        Methods such as `add_member` return once the cluster has recorded the change. Poll this
-        method to see when the change is complete.
+        Methods such as `add_member` return once the cluster has durably recorded the change. The
+        cluster then carries it out in small steps. Poll this method to see when they are done.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
@@ -293,8 +291,7 @@ class MemberMethods(KeyValue):
         await _await_limits(self._caller, wanted, deadline)
 
     async def raise_level(self, level: int, *, timeout: Duration | None = None) -> None:
-        """Raise the cluster's feature level, to finish an upgrade. The level is a version number
-        that determines which features the nodes may use.
+        """Raise the cluster's feature level, to finish an upgrade.
 
         This cannot be undone, and releases that do not support the level can no longer be members.
         Nothing changes if the cluster is already at `level` or above.

@@ -1,4 +1,4 @@
-"""Derive future problems, such as an expiring certificate, from a cluster's status. No I/O.
+"""Derive future problems from a cluster's status. No I/O.
 
 `problems.py` finds the problems that already affect the cluster.
 """
@@ -26,8 +26,8 @@ Slow fsyncs can cause leader changes.
 """
 CLOCK_SKEW_SECONDS_MAX = 5.0
 UNDO_PART_MIN = 0.5
-"""The shortest reach of undo that does not cause a warning, as a fraction of the server option
-`undo_age_ms`."""
+"""The shortest span of undo history that does not cause a warning, as a fraction of the server
+option `undo_age_ms`."""
 BACKUP_DAYS_MAX = 7
 DAY_SECONDS = 86_400
 

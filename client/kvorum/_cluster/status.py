@@ -1,7 +1,7 @@
 """Requests to individual nodes: status, state comparison and leadership transfer.
 
 Operators need a node's own view even when the cluster has no quorum, so these unary calls bypass
-the dispatcher, its retries and its search for a leader.
+`_core.dispatch`, its retries and its search for a leader.
 """
 
 import asyncio
@@ -296,8 +296,8 @@ async def compare_states(
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait_timeout
     queried: dict[int, tuple[int, int]] = {}
-    """The term and last log index of each group's leader when it was first seen. Only a result at a
-    later index reflects the state after this call started.
+    """The term and last log index of each group's leader when this call first saw that leader. Only
+    a result at a later index reflects the state after this call started.
     """
     requested: set[tuple[int, int, int]] = set()
     """For each request that a leader received: the group, the term, and the log index of the result
@@ -429,7 +429,7 @@ async def transfer_leadership(
 def has_leaders(groups: Iterable[int], status: ClusterStatus) -> bool:
     """Return whether each of `groups` has a leader whose term a majority of its voters reports.
 
-    A leader's own claim is not enough, because it may have been deposed.
+    A node's own claim to lead is not enough, because the node may have been deposed.
     """
     leaders = _leaders(status)
     terms = {

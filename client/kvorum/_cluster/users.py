@@ -231,7 +231,7 @@ class UserMethods(KeyValue):
         users: Sequence[str] = (),
         timeout: Duration | None = None,
     ) -> None:
-        """Add key permissions, capabilities (administrative permissions) or users to a role.
+        """Add key permissions, capabilities or users to a role.
 
         Locks, queues and other recipes are authorized by name, as if the name were a key. They
         require both read and write permission.
@@ -279,7 +279,7 @@ class UserMethods(KeyValue):
         users: Sequence[str] = (),
         timeout: Duration | None = None,
     ) -> None:
-        """Remove key permissions, capabilities (administrative permissions) or users from a role.
+        """Remove key permissions, capabilities or users from a role.
 
         A range must match a granted range exactly. Revoking both `read` and `write` succeeds if
         the role has at least one of these permissions.
@@ -352,7 +352,7 @@ class UserMethods(KeyValue):
     ) -> None:
         """Revoke a certificate; nodes close its connections within two seconds.
 
-        The revocation applies whether or not auth is enabled. `accounts` lists it.
+        The revocation applies whether or not auth is enabled. `accounts` lists all revocations.
 
         Args:
             serial: The certificate's serial number in hexadecimal, with or without colons.

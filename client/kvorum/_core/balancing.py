@@ -42,7 +42,6 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Enable load balancing for the new `route`, unless the mode is "sticky"."""
         if self._spreads:
             route.is_spread = True
             # Start at a random node, so that clients do not all choose the same one.

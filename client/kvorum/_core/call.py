@@ -170,8 +170,8 @@ class CommandCall(Call):
     """A write, with the state that is needed to retry it.
 
     `encoded` is empty until `encode_with` or `encode_alone` is called, and `sequence` is 0 without
-    a session. A `repeatable` write may be resent after its connection breaks. An `urgent` one, such
-    as a lease renewal, has priority in the client and the node.
+    a session. A `repeatable` write may be resent even if an earlier attempt may have been applied.
+    An `urgent` one, such as a lease renewal, has priority in the client and the node.
     """
 
     __slots__ = (
@@ -231,17 +231,13 @@ class CommandCall(Call):
         self.repeatable = True
 
     def encode_alone(self, *, repeatable: bool) -> None:
-        """Serialize this write without a session. If `repeatable`, it may be resent even if an
-        earlier attempt may have been applied.
-        """
+        """Serialize this write without a session."""
         assert self.sequence == 0, "the call belongs to a session"
         self.encoded = self.batch.SerializeToString()
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Clear the session and sequence number, for a retry in a new session. Call this only if
-        the write cannot have been applied, because the new session would not detect a duplicate.
-        """
+        """Prepare for a retry in a new session, which cannot detect an earlier attempt."""
         assert not self.maybe_applied, "a call that may be applied keeps its session"
         self.session = None
         self.sequence = 0
@@ -265,7 +261,7 @@ Request: TypeAlias = CommandCall | QueryCall
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """Return a call that opens a session, with the route and deadline of the write `waiting`."""
+    """Return a call that opens a session for the write `waiting`."""
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
     call = CommandCall(

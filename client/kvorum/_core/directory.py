@@ -4,12 +4,11 @@ The client learns a group's leader from three sources, the most reliable first:
 
 1. A response from the leader itself.
 2. A hint: the leader's address in another node's rejection.
-3. The partition table in a node's hello, which is sent when a connection opens or the table
-   changes.
+3. The partition table in a node's hello, which the node sends again when the table changes.
 
 The last two may be outdated. The search therefore skips hints to nodes that are down or
 unresponsive, and follows only a few hints in a row. It then tries the nodes that have a replica of
-the group, one by one. After `LOST_STEPS` attempts it tries all nodes, because the partition table
+the group, one per step. After `LOST_STEPS` steps it tries all nodes, because the partition table
 may be wrong.
 """
 
@@ -32,13 +31,12 @@ REPLACED = (
 SEARCH_SECONDS = 0.010
 """The delay between steps of a leader search. Jitter adds up to the same amount."""
 FAST_STEPS = 200
-"""The steps of a leader search before it backs off. Each step tries one node. Together they take
-about three seconds, which covers several elections with the default timeouts.
+"""The steps of a leader search before it backs off. Together they take about three seconds, which
+covers several elections with the default timeouts.
 """
 SEARCH_GROWTH, SEARCH_SECONDS_MAX = 1.1, 0.2
 """The factor by which each later delay grows, and the longest delay."""
 LOST_STEPS = 24
-"""The steps after which a search also tries nodes that are not known to have a replica."""
 PROBE_SECONDS = 0.250
 """How long a search waits for one node to connect or respond before it tries the next."""
 
@@ -236,7 +234,7 @@ class Directory:
         return [LEVEL_TOO_LOW] if needs_relay else []
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:
-        """Set and return the next target of `route`, or return None if no link is usable now."""
+        """Set and return the next target of `route` (see `route.py`), or None if none is usable."""
         assert route.target is None, "the route has a target"
         if self.suggest(route, hint, now):
             return route.target

@@ -5,10 +5,11 @@ opened or broken connection, a received message or a timer tick. The shell then 
 to send and the connections to open. Tests and simulators therefore drive the same object as
 production. `now` is a monotonic time in seconds, and `jitter` returns numbers in [0, 1).
 
+`route.py` explains targets and probes, and `link.py` explains suspect links.
+
 Invariants:
 
-* A pending request is in its group's send queue (a `Route`), waits for a retry, or awaits a
-  response on a connection.
+* A pending request is in a route, waits for a retry, or awaits a response on a connection.
 * A write that may have been applied is always resent with the same session id and sequence number.
 """
 
@@ -100,7 +101,7 @@ class Dispatcher:
         self.cluster_id = cluster_id
         self.table: RoutingTable | None = None
         self.table_type: Callable[[PartitionTable], RoutingTable] = RoutingTable
-        """Creates `table`. `NamespacedCaller` replaces this factory."""
+        """Creates `table`. `_io.namespaced_caller` replaces this factory."""
         self.contact = self.route(CONTACT_GROUP, any_replica=True)
         self.contact.is_spread = False  # try endpoints one by one; one hello is enough
 
@@ -415,8 +416,8 @@ class Dispatcher:
         yield from packer.rest()
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield connections for the requests in `route` until it is empty or none is usable. After
-        each, the caller must send some of the requests.
+        """Yield connections for the requests in `route` while any are queued and a node is usable.
+        After each, the caller must send some of the requests.
         """
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):
@@ -448,8 +449,8 @@ class Dispatcher:
         self._to_open.append(link)
 
     def _prepare(self, call: CommandCall, now: float) -> bool:
-        """Serialize `call`, with the next sequence number if sessions are used. Return False if it
-        must wait for its session to open or to accept more writes.
+        """Serialize `call`, with the next sequence number if sessions are used. Return False if
+        the call must wait for its session to open or to accept more writes.
         """
         if not self.has_sessions:
             call.encode_alone(repeatable=False)
@@ -467,9 +468,6 @@ class Dispatcher:
     # --- Sessions ---
 
     def _open_session(self, route: Route, waiting: CommandCall) -> None:
-        """Queue the opening of a session, unless one is pending, with the deadline of the write
-        `waiting`.
-        """
         if route.opening is not None:
             return
         route.opening = session_opening(waiting)
@@ -490,7 +488,8 @@ class Dispatcher:
         if route.target is link:
             route.probe_sent_at = 0.0
         if _may_release_sequence(call, error):
-            call.start_over(error)  # otherwise the delayed writes would fill the session's window
+            # Otherwise the delayed writes would fill the session's window (see `session.py`).
+            call.start_over(error)
         match error.code:
             case wire.NOT_LEADER | wire.UNAVAILABLE | wire.WRONG_GROUP | wire.UNCERTAIN:
                 self.directory.redirect(route, link, error, now)

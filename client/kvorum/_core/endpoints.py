@@ -1,8 +1,7 @@
 """Parse the configured endpoints into node addresses and DNS names.
 
-An address has the form `host:port`. Duplicate endpoints are removed. Syntax errors are reported
-here, with the offending part; reachability is checked later. `kvorum_proto.net.endpoints` defines
-the syntax.
+An address has the form `host:port`. Only the syntax is checked, not the reachability.
+`kvorum_proto.net.endpoints` defines the syntax.
 """
 
 from collections.abc import Mapping, Sequence

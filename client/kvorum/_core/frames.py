@@ -1,4 +1,4 @@
-"""Pack a client's queued requests into frames, the messages that it sends to a node.
+"""Pack a client's queued requests into frames.
 
 Queued requests for the same node are sent together, because many small frames would cost more
 system calls, wake-ups and fsyncs.

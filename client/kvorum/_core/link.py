@@ -1,7 +1,6 @@
 """The state of the client's connection to one node.
 
-The state includes the requests in flight and the reconnect backoff. A link is IDLE, OPENING, READY
-or FOREIGN. FOREIGN is final and means that the node belongs to another cluster.
+The state FOREIGN is final and means that the node belongs to another cluster.
 
 If the responses on a READY link are overdue, the link's `suspect` flag is set, because the node may
 be stopped or the network may be down. The flag stays set until the node sends a message or the

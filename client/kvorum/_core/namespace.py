@@ -224,6 +224,5 @@ class NamespacedTable(RoutingTable):
         self._namespace = namespace
 
     def group_of(self, key: bytes) -> int:
-        # If a key contains a hash tag such as {user1}, only the tag determines its partition. A
-        # namespace cannot contain braces, so such a key stays in the same partition.
+        # A namespace cannot contain braces, so a key with a tag stays in the same partition.
         return super().group_of(self._namespace.key(key))

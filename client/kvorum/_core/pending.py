@@ -11,7 +11,7 @@ class PendingCalls:
     """A client's unfinished requests, in the order in which they were started.
 
     Requests that fail or are retried together are processed in that order. A completed request is
-    removed from this collection immediately. Send queues and connections may still refer to it, and
+    removed from this collection immediately. Routes and links may still refer to the request, and
     discard it later.
     """
 
@@ -28,7 +28,7 @@ class PendingCalls:
             raise Busy(f"{PENDING_CALLS_MAX} calls are pending in this client; await some of them")
 
     def extend(self, since: float, now: float) -> None:
-        """Postpone each deadline by the time for which its call was affected by a blocked loop."""
+        """Postpone each deadline by the time for which a blocked event loop delayed its call."""
         for call in self.calls:
             # `deadline - timeout` is the start of the call, which may be later than `since`.
             call.deadline += now - max(since, call.deadline - call.timeout)

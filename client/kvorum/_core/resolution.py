@@ -60,7 +60,6 @@ class Resolution:
             known.due_at = float("-inf")
 
     def answered(self, name: DnsName, answer: Answer, now: float) -> None:
-        """Record a lookup's result. After a failure, keep the old records and schedule a retry."""
         known = self._names[name]
         assert known.is_in_flight, f"no lookup of {name} is in flight"
         known.is_in_flight = False

@@ -1,8 +1,7 @@
 """Convert a node's protobuf `Result` messages to the SDK's result types.
 
-Each kind of request has a `Decoder`, which names the expected field of the `Result` and converts
-that field. A response must contain either that field or an error. Otherwise the node has violated
-the protocol, and the client closes the connection.
+A response must contain either the field that its request's `Decoder` expects, or an error.
+Otherwise the node has violated the protocol, and the client closes the connection.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,10 +1,9 @@
-"""A route: the client's queue of requests for one group, and the node to send them to.
+"""Routes and their targets, the nodes to which they send their requests.
 
-That node is called the target. The target is trusted if it has served a request for the group or
-was reported as the leader. An untrusted target gets only one request, the probe, until it responds.
-Trying a wrong node therefore costs one rejected request, however many are queued. Without a target,
-the client tries the nodes in round-robin order, one every 10 to 20 ms, and less often during a long
-outage.
+A target is trusted if it has served a request for the group or was reported as the leader. An
+untrusted target gets only one request, the probe, until it responds. Trying a wrong node therefore
+costs one rejected request, however many are queued. Without a target, the client tries the nodes in
+round-robin order, one every 10 to 20 ms, and less often during a long outage.
 
 A group's writes share a route with the reads that need the leader. Stale reads, and linearizable
 reads that a follower may serve, have a separate route, on which any replica is trusted. With load
@@ -30,7 +29,9 @@ ALL_WAITING = 1 << 30
 
 
 class Route:
-    """The queued requests for one group, and their target. Times are in seconds."""
+    """The queued requests for one group, and their target. Times are in seconds, except
+    log times.
+    """
 
     __slots__ = (
         "any_replica",

@@ -1,13 +1,13 @@
 """The client side of exactly-once writes.
 
 A client has one session with each group that it writes to. A command gets the session's next
-sequence number when it is first sent, and keeps that number for every retry. The group stores each
-result under that number, so it answers a duplicate without applying the command again. A
-command gets a new number only if it is retried after a rejection that proves it had no effect.
+sequence number when it is first sent, and keeps that number for every retry. The only exception is
+a retry after a rejection that proves that the command had no effect.
 
 Each command also carries the number `acknowledged_below`. The group can discard the results of all
 commands with lower numbers. A command that the client has abandoned counts as acknowledged too, so
-the group rejects a delayed copy of that command.
+the group rejects a delayed copy of that command. The session's window limits how far new numbers
+may run ahead of `acknowledged_below`.
 
 In all methods, `now` is a monotonic time in seconds.
 """

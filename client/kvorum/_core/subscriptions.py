@@ -1,9 +1,8 @@
 """The client-side state of watches: positions, streams and buffered events. No I/O.
 
-A watch consists of one feed for each group that holds keys of its range. A feed's position is a
-revision and the number of events received for that revision. Any node can resume a feed: the client
-requests all events from that revision and skips those that it already has. Progress notifications
-advance an idle feed, so that compaction does not overtake it.
+Any replica can resume a feed: the client requests all events from the revision of the feed's
+position, and skips those that it already has. Progress notifications advance an idle feed, so that
+compaction does not overtake the feed.
 
 `watch_registry` assigns feeds to streams.
 """
@@ -42,7 +41,7 @@ class Reader:
 
     def __init__(self) -> None:
         self.event_of: Callable[[WatchEvent], Event] = event_of
-        """`NamespacedCaller` and the server's gateway replace this conversion."""
+        """`_io.namespaced_caller` and the server's gateway replace this conversion."""
         self.feeds: tuple[Feed, ...] = ()
         self.events: deque[tuple[Feed, Event, int]] = deque()
         """The received events with their sizes in bytes, until they move to `taken`."""
@@ -237,7 +236,7 @@ class NodeFeeds:
         last = self.progress.get(notification.group)
         if last is not None and notification.revision < last.revision:
             # The reported revision can decrease after a new watch has started at an old revision.
-            # Apply the previous, higher revision to the existing watches before it is replaced.
+            # Apply the previous, higher revision to the existing watches first.
             for feed in self.feeds.values():
                 self.apply_progress(feed)
         self.progress[notification.group] = notification
