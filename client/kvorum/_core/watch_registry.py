@@ -45,7 +45,7 @@ READER_BYTES_MAX = 1 << 20
 until the application has read most of its events.
 """
 UNREAD_BYTES_MAX = 64 << 20
-"""The limit on the unread events of all watches of a client together, in bytes. While the limit is
+"""The limit on the unread events of all open watches of a client, in bytes. While the limit is
 exceeded, each watch that receives another event is paused.
 """
 
@@ -136,8 +136,9 @@ class WatchRegistry:
         self._feeds -= len(reader.feeds)
         self._drop(reader)
         reader.error = error
+        # The application may never read the rest, so an ended watch does not count.
+        self._unread_bytes -= reader.size_bytes
         if error is None:
-            self._unread_bytes -= reader.size_bytes
             reader.events.clear()
             reader.taken.clear()
             reader.size_bytes = 0
@@ -151,14 +152,16 @@ class WatchRegistry:
         """Make up to `count` events available to `reader.read`. Return False if there are none."""
         if not reader.events:
             return False
+        is_open = reader in self._readers
         for _ in range(min(count, len(reader.events))):
             feed, event, size = reader.events.popleft()
             reader.taken.append((feed, event))
             reader.size_bytes -= size
-            self._unread_bytes -= size
+            if is_open:
+                self._unread_bytes -= size
         if reader.is_slow and reader.size_bytes <= READER_BYTES_MAX // 4:
             reader.is_slow = False
-            if reader in self._readers:
+            if is_open:
                 for paused in reader.feeds:
                     self._wait(paused)
         return True

@@ -17,6 +17,7 @@ from kvorum._core.watch_registry import (
     IDLE_STREAM_SECONDS,
     QUIET_SECONDS,
     READER_BYTES_MAX,
+    UNREAD_BYTES_MAX,
 )
 from kvorum._errors import Busy, ClientClosed, Compacted, InvalidRequest, WrongCluster
 from kvorum._types import Event, Item
@@ -575,3 +576,16 @@ def test_only_frequent_waits_watch_at_the_leader(pause, expected):
         setup.open(dialled)
     setup.flush()
     assert reader.feeds[0].carrier.link.address != expected
+
+
+def test_unread_events_of_failed_watches_do_not_pause_a_later_watch():
+    setup = Setup()
+    size = READER_BYTES_MAX // 2
+    setup.write(event(2, value="v" * size))
+    for _ in range(UNREAD_BYTES_MAX // size + 1):
+        reader = setup.watch()
+        setup.exchange_frames()
+        assert reader.events
+        assert not reader.is_slow
+        setup.end(setup.carriers(reader)[0], reader, wire.Error(code=wire.COMPACTED))
+        assert isinstance(reader.error, Compacted)
