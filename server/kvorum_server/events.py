@@ -31,7 +31,7 @@ class Ticked:
     volume_bytes: int = 0
     """The total size of the file system that holds the data directory, or 0 if unknown."""
     retained_bytes: int = 0
-    """The size of the log segments that are retained for lagging followers."""
+    """The total size of the retained segments."""
     sync_ticks: int = 0
     """The duration of the log's last sync, or of the running one if that is longer."""
     unused_bytes: int = 0

@@ -107,7 +107,7 @@ class KvService:
             if operation.HasField("request_range")
         ]
         is_read_only = len(reads) == len(operations)
-        if not reads:  # no history has to be held
+        if not reads:  # only reads need the history to be protected from cleanup
             return await self._run_txn(context, request, batch, is_read_only)
         while True:
             try:

@@ -61,7 +61,7 @@ class LeaseService:
         """Revoke a lease, and wait until all its keys have been deleted."""
         command = batch_of(lease_revoke=wire.LeaseRevoke(lease=request.ID))
         result = (await context.command(command)).lease_revoke
-        if not result.ending:  # `ending` means that keys remain to be deleted
+        if not result.ending:
             return etcd.LeaseRevokeResponse(header=context.header(result.revision))
         query = wire.Query(lease=wire.LeaseQuery(lease=request.ID))
         for _ in range(math.ceil(context.timeout() / POLL_SECONDS)):

@@ -30,7 +30,7 @@ class _MustRestart(Exception):
 
 class MemoryReservation:
     """Bounds the memory of one response while it is built. Call :meth:`grow` as the response grows,
-    and :meth:`close` before sending it.
+    and :meth:`close` before sending the response.
 
     A multi-page response needs one of the node's MEDIUM_READS_MAX slots. A large one also needs the
     lock ``RangeReader.large_read`` and space in the client's send buffer. Without that space,
@@ -113,7 +113,8 @@ class MemoryReservation:
         if self._can_restart:
             await exchange.wait_for_capacity(MEDIUM_BYTES)
         elif not self._can_send():
-            # This call may run in a `Stepper`, which does not support `asyncio.timeout`.
+            # This call may run in a `Stepper` (see `transport/http2/stepper.py`), which does
+            # not support `asyncio.timeout`.
             waiting = asyncio.create_task(exchange.wait_for_capacity(MEDIUM_BYTES))
             try:
                 await asyncio.wait([waiting], timeout=self._context.timeout())
@@ -144,7 +145,7 @@ class RangeReader:
 
     async def range(self, context: Context, request: etcd.RangeRequest) -> etcd.RangeResponse:
         start, end = context.keyspace.stored_range(request.key, request.range_end)
-        # A plain read of one key needs no pages and no reservation.
+        # A plain read of one key needs no pages and no `MemoryReservation`.
         if not (
             end
             or request.count_only

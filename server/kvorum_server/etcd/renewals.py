@@ -90,7 +90,7 @@ class Renewals:
 
 async def _renew_together(context: Context, renewals: list[Renewal]) -> list[int]:
     """Return the TTLs of all leases. Return an empty list if one stream's lease may be delaying the
-    others, so that each stream sends its own command.
+    others.
     """
     if len(renewals) == 1:
         return await _renew(context, renewals[0].leases)

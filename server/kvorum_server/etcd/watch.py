@@ -229,7 +229,7 @@ class WatchStream:
         if request.watch_id and request.watch_id in self._watchers:  # 0 lets the server choose
             raise EtcdError(DUPLICATE_ID)
         slot = contextlib.ExitStack()
-        if self._watchers:  # the stream itself counts as its first watch
+        if self._watchers:
             slot.enter_context(self._context.backend.count_watches())
         watcher = Watcher(
             request.watch_id or self._unused_id(),

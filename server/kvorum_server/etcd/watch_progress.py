@@ -50,9 +50,7 @@ class ProgressRequests:
             self._poll()
 
     def reported(self, watcher: Watcher) -> None:
-        """Record that `watcher` has reported its progress or has ended. Try to respond once no
-        other watch is awaited.
-        """
+        """Record that `watcher` has reported its progress or has ended."""
         if watcher in self._awaited:
             self._awaited.remove(watcher)
             if not self._awaited:
@@ -83,8 +81,6 @@ class ProgressRequests:
             [watcher.complete_revision(store_revision) for watcher in watchers],
             default=store_revision,
         )
-        # The response must not be lower than what any watch has sent, or than the revision just
-        # before its start.
         reached = [max(watcher.sent_revision, watcher.start_revision - 1) for watcher in watchers]
         needed = max([self._revision_min, *reached])
         if revision < needed or not self._responder.can_send(0):

@@ -90,8 +90,8 @@ class Buffers:
 
 
 class Watcher:
-    """Sends one watch's events in whole revisions. For a slow client it pauses, discards its
-    buffer, and later reads the events from the history.
+    """Sends one watch's events. For a slow client, the watch pauses and later reads the missed
+    events from the history.
     """
 
     def __init__(

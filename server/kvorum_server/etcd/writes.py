@@ -195,10 +195,9 @@ class MissingRead(NamedTuple):
 class TxnConversion:
     """Converts a txn's `result` to etcd's ``response``.
 
-    ``missing`` lists the range reads that the caller must still perform: reads of past revisions,
-    and reads that exceeded one page. `lacks_previous` means that the txn ran without the
-    ``prev_kv`` flags of `request`. The reads then include the previous values, and the caller must
-    call :meth:`fill_previous` after them.
+    ``missing`` lists the range reads that the caller must still perform. `lacks_previous` means
+    that the txn ran without the ``prev_kv`` flags of `request`. The reads then include the previous
+    values, and the caller must call :meth:`fill_previous` after them.
     """
 
     def __init__(
@@ -220,7 +219,7 @@ class TxnConversion:
         self.response = etcd.TxnResponse()
         self._convert(request, result, self.response)
         keyspace.fill_header(self.response.header, result.revision)
-        # A read saw the txn's earlier writes, and otherwise the revision before the txn.
+        # A txn that wrote nothing has not created a revision.
         before = result.revision - 1 if self._written else result.revision
         self.missing: list[MissingRead] = []
         for selection, span, written in self._reads:

@@ -1,7 +1,7 @@
 """The interface through which every API handler sends requests to the cluster.
 
 ``kvorum.v1.Store``, etcd's gRPC and JSON APIs, REST and the dashboard convert their requests and
-call a ``Backend``. It applies the node's limits, adds the caller's identity and origin, and uses
+call a ``Backend``. It applies the node's limits, adds the caller's identity and address, and uses
 the local replica where it can (see ``local_requests``).
 """
 
@@ -106,7 +106,7 @@ class ClusterRequest(Pending):
         return self.is_done
 
     def set_result(self, outcome: Any, /) -> None:
-        """Complete the request with a ``Result``."""
+        """Complete the request with a ``Result`` or a KvorumError."""
         self.call = None
         self._outcome = outcome
         self.complete()
@@ -218,7 +218,7 @@ class Backend:
 
     @contextlib.contextmanager
     def embedded(self) -> Iterator[NodeClient]:
-        """Yield the user's client, and add the origin to the current task's requests."""
+        """Yield the user's client, and add ``self.origin`` to the current task's requests."""
         with self._shared.clients.using(self.identity) as client, on_behalf_of(self.origin):
             yield client
 

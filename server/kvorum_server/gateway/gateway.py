@@ -88,7 +88,8 @@ class Gateway:
         self.streams = OpenStreams(guard)
         node.watches.revalidate_subscribers = self.streams.check_credentials
         streams = Streams()
-        # The most frequent calls run in a `Stepper`, which costs less than a task.
+        # The most frequent calls run in a `Stepper` (see `transport/http2/stepper.py`), which costs
+        # less than a task.
         stepped: dict[str, Serve] = {
             "Get": serve_get,
             **{name: partial(serve_write, method) for name, method in WRITE_METHODS.items()},
@@ -109,7 +110,7 @@ class Gateway:
         For all others, use ``Backend.embedded``.
         """
         # The user's shared client is not used here. Its watches are the fallback for an
-        # unusable local replica, so it never opens a watch stream to this node.
+        # unusable local replica, so that client never opens a watch stream to this node.
         client = self._create_client(self._guard.identity(caller), local_methods=(SESSION, WATCH))
         try:
             with on_behalf_of(self._origin(caller)):
@@ -177,9 +178,9 @@ class Gateway:
 
     def backend(self, caller: RemoteCaller) -> Backend:
         """Return the backend for the calls of an authorized client."""
-        # Only audit logs use the origin, but it takes space in every log entry. The node that
-        # serves the request may have an audit log even if this node has none, so the origin is also
-        # sent with TLS. Without TLS, that node could not trust the origin anyway.
+        # The origin (the caller's address) takes space in every log entry, but only audit logs use
+        # it. The node that serves the request may have an audit log even if this node has none, so
+        # the origin is always sent if TLS is on. Without TLS, that node could not trust the origin.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
         origin = self._origin(caller) if may_be_audited else ""
         return Backend(self._shared, caller, self._guard.identity(caller), origin)

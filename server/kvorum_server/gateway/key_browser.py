@@ -44,8 +44,7 @@ def preview(value: bytes) -> Json:
 async def list_keys(
     client: AsyncClient, prefix: bytes, delimiter: bytes, after: bytes, limit: int
 ) -> Json:
-    """Return up to `limit` keys that start with `prefix` and sort after ``prefix + after``. Any
-    replica may serve the read, so the result may be stale.
+    """Return up to `limit` keys that start with `prefix` and sort after ``prefix + after``.
 
     A non-empty `delimiter` groups keys like directories. For example, with the prefix ``a/`` and
     the delimiter ``/``, the keys ``a/b/1`` and ``a/b/2`` are listed as the single entry ``a/b/``.

@@ -251,7 +251,7 @@ class LocalRequests:
                 self._forward(call, error)
 
     def close(self) -> None:
-        """Pass all pending requests to the library, which fails them when it is closed."""
+        """Pass all pending requests to the library, which fails them when the client closes."""
         if self._is_closed:
             return
         self._is_closed = True

@@ -52,7 +52,7 @@ class LocalStream:
         return self._frames.popleft()
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
-        """Pass the incoming frames to `consumer`, or queue them for :meth:`read` if it is None."""
+        """Pass the incoming frames to `consumer`. With None, queue them for :meth:`read`."""
         self._consumer = consumer
         self._deliver_soon()
 

@@ -1,7 +1,4 @@
-"""The client library's ``AsyncClient``, adapted to run inside a node.
-
-The node uses it to forward a request to the right leader, with the permissions of the caller.
-"""
+"""The client library's ``AsyncClient``, adapted to run inside a node."""
 
 import asyncio
 import random
@@ -35,7 +32,7 @@ T = TypeVar("T")
 
 
 class ForwardingCaller(Caller):
-    """Adds the current task's origin to each request, and tries the local replica first."""
+    """Adds ``ORIGIN`` (see ``origin.py``) to each request, and tries the local replica first."""
 
     local: LocalRequests
 
@@ -59,9 +56,9 @@ class ForwardingCaller(Caller):
         if idempotent:
             call.encode_alone(repeatable=True)
         if any(submission.HasField("decide") for submission in batch.submissions):
-            # Skip the local replica. If it rejected the `decide`, the library would send the
-            # command again. The rejection has aborted the transaction, so that retry would report
-            # only the abort and not its cause.
+            # A `decide` sets a transaction's outcome. If the local replica rejected this command,
+            # the library would send it again. The rejection has aborted the transaction, so that
+            # retry would report only the abort and not its cause.
             self.submit(call)
         else:
             self.local.command(call, loop.time())
@@ -81,9 +78,7 @@ class ForwardingCaller(Caller):
 
 
 class NodeClient(AsyncClient):
-    """Sends requests to the cluster on behalf of one user. It opens connections with `dial`, and
-    ignores environment variables.
-    """
+    """An embedded client. It opens connections with `dial`, and ignores environment variables."""
 
     _variables: Mapping[str, str] = {}
 

@@ -109,7 +109,6 @@ class OpenStreams:
                     interrupt(None)
 
     def close(self) -> None:
-        """End the endless calls, and stop checking credentials."""
         self.begin_shutdown()
         if self._timer is not None:
             self._timer.cancel()

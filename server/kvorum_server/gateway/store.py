@@ -32,8 +32,8 @@ from kvorum_server.transport.http2.task_call import TaskCall
 MESSAGE_BYTES = 256 << 10
 """A streamed message is sent when it reaches this size.
 
-Even with one more item of the default ``value_bytes_max``, it stays below the 4 MiB that most
-clients accept.
+Even with one more item of the default ``value_bytes_max``, the message stays below the 4 MiB that
+most clients accept.
 """
 TXN_RESULT_BYTES_MAX = 4 << 20
 """The limit for a txn's response after its truncated reads are completed."""
@@ -126,7 +126,8 @@ async def _complete_txn(
                 caller, route, txn, result, deadline=deadline, bytes_max=TXN_RESULT_BYTES_MAX
             )
 
-    # This call runs in a `Stepper`, which must not set context variables, but `embedded` sets one.
+    # This call runs in a `Stepper` (see `transport/http2/stepper.py`), which must not set context
+    # variables, but `embedded` sets one.
     await asyncio.create_task(complete())
 
 

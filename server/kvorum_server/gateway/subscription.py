@@ -1,12 +1,11 @@
 """Delivers the watch events of a key range to a subscriber inside the node, once and in order.
 
 Events normally come from this node's own replicas, and are encoded only once for all subscribers.
-If this node has no up-to-date replica of a partition, a *relay* fetches the events from another
-node through the client library.
+``WatchRelay`` covers the partitions without a current replica on this node.
 
 Events are not buffered for a slow subscriber. A subscriber that cannot accept more is *detached*,
-and only its ``Position`` in each partition is kept. When it has capacity again, it calls ``attach``
-and receives the missed events from the partition's stored history.
+and only its ``Position`` in each partition is kept. When the subscriber has capacity again, it
+calls ``attach`` and receives the missed events from the partition's stored history.
 """
 
 import asyncio
@@ -91,9 +90,7 @@ class EventEncoder:
         return batch.revisions
 
     def shared_batch_of(self, watch_events: bytes) -> EventBatch:
-        """Return the batch of a serialized ``WatchEvents`` message. It is cached until the next
-        event loop iteration.
-        """
+        """Return the batch of a serialized ``WatchEvents`` message."""
         batch = self._recent.get(watch_events)
         if batch is None:
             if not self._recent:
@@ -143,7 +140,9 @@ class Position:
             self.seen = self.to_skip = 0
 
     def rewind(self, revision: int) -> None:
-        """Deliver the events from `revision` on again. The subscription must be detached."""
+        """Deliver the events from `revision` on again. Detach the subscription first, because
+        only ``Subscription.attach`` passes the position to the replicas.
+        """
         self.revision = revision
         self.seen = self.to_skip = 0
 

@@ -27,7 +27,7 @@ def key_of(identity: Identity | None) -> ClientKey:
 
 
 class UserClients:
-    """A cache of one ``NodeClient`` per user.
+    """A cache of the embedded clients.
 
     Clients are created on demand with `create`. Each holds a stream at the leaders, so their number
     is limited to a quarter of `connections_max`, or to USERS_KEPT if that is more. Above the limit,

@@ -143,7 +143,7 @@ class WatchCall:
     ) -> None:
         """Send events until the call is cancelled, or raise a KvorumError if the watch fails.
 
-        While there are no events, send a progress notification about every `progress_seconds`.
+        While there are no events, send a progress notification twice per `progress_seconds`.
         Raise TooStale if a relay is silent for `silence_seconds_max` plus a grace period.
         `is_current` returns whether this node has a current replica of a partition.
         """

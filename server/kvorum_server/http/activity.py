@@ -13,7 +13,7 @@ SLOW_QUANTILE = 0.99
 
 
 class ActivityLog:
-    """Records request rates and latencies per interval.
+    """Derives each interval from the cumulative counters of `instruments`.
 
     Call ``update`` more than once per interval, because only that method ends an interval. ``now``
     is monotonic time in seconds.

@@ -34,7 +34,7 @@ class SharedBuffers:
     """Limits the total memory that a node's HTTP API calls use for buffers.
 
     If the total exceeds a quarter of `bytes_max`, streaming calls wait before they send large
-    messages. If the total exceeds `bytes_max`, some calls are aborted (see :meth:`resize`).
+    messages.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -92,7 +92,6 @@ class ApiCalls:
         self._waiting_calls = limit("HTTP watches")
         self._other_calls = limit("HTTP calls")
         self.running = 0
-        """The number of calls in progress, which the HTTP server's connection limit excludes."""
         self.is_stopping = False
 
     @property
@@ -155,7 +154,6 @@ class HttpExchange:
         return has_memory and self._unsent_bytes <= PART_BYTES and not self._is_closed
 
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until a response message of `size` bytes may be queued."""
         while not self.can_send(size):
             if self.can_send(0):  # only the node's shared buffers are full
                 await self._buffers.has_capacity.wait()
