@@ -139,7 +139,7 @@ def load(
 ) -> Config:
     """Return the Config for the command line (without the program name) and the environment.
 
-    Raises :class:`ConfigError` with a one-line message. `warn` is called for each problem that does
+    Raise :class:`ConfigError` for an invalid option. `warn` is called for each problem that does
     not prevent startup. ``--help`` and ``--version`` print and raise ``SystemExit(0)``.
 
     >>> load(["--tick-ms", "10"], {"KVORUM_TICK_MS": "50", "KVORUM_LOG_BYTES_MAX": "1GiB"}).tick_ms

@@ -34,7 +34,9 @@ FLUSH_MS = 500
 """The minimum interval between the early flushes of a node near its quota."""
 
 QUOTA_EXCEEDED = "storage quota exceeded"
-"""Never reword this: nodes before release 0.6 distinguish it from a full disk by the message."""
+"""Never reword this: nodes before release 0.6 distinguish an exceeded quota from a full disk by
+this text.
+"""
 
 GARBAGE_BYTES_MIN = 8 * MIB
 GARBAGE_DIVISOR = 4

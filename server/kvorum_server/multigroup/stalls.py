@@ -74,7 +74,7 @@ class Probation:
         self._length = 0
 
     def observe(self, now: int, is_slow: bool) -> None:
-        """Record whether the peer's latest ``FitnessReport`` shows a slow disk."""
+        """Record whether the peer's latest report (``types.FitnessReport``) shows a slow disk."""
         slow_since = self._slow_since
         if is_slow:
             self._slow_since = now if slow_since is None else slow_since
@@ -91,5 +91,4 @@ class Probation:
         self._recovered_at = now
 
     def is_active(self, now: int) -> bool:
-        """Return whether the peer must not get a leadership back yet."""
         return self._recovered_at is not None and now < self._recovered_at + self._length

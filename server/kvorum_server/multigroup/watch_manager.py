@@ -1,7 +1,7 @@
 """Creates, limits and pauses the watches of a node's clients, and delivers their events.
 
 Events are delivered at the end of a turn, after the applied rows have been written to the engine.
-``kv/watches`` matches them with the watches.
+``kv/watches`` matches the events with the watches.
 """
 
 from collections import Counter
@@ -267,7 +267,9 @@ class WatchManager:
     # --- The end of a turn ---
 
     def serve(self, now: int, outbox: Outbox) -> None:
-        """Add undelivered events and progress notifications to `outbox`, within its budget."""
+        """Add undelivered events and progress notifications to `outbox`. The work per turn is
+        limited by ``outbox.budget``.
+        """
         if not self._groups and not self._due_progress:
             return
         for group, watches in list(self._groups.items()):
@@ -335,7 +337,7 @@ class WatchManager:
         if replica.is_current(lag_ms_max):
             self._fresh_at[group] = now
             return False
-        # This limit normally equals `watch_silence_ms_max`.
+        # This limit normally equals the option `watch_silence_ms_max`.
         return elapsed > 2 * lag_ms_max
 
     def _advance(

@@ -205,7 +205,7 @@ class BackupLoader:
         self, old_group: GroupId, items: Iterable[BackupItem]
     ) -> dict[GroupId, list[BackupItem]]:
         """Return `items` by their partition in the restored cluster. If the number of partitions
-        changes, the items get new lease ids.
+        changes, the items get new lease ids, because the ids of different partitions may collide.
         """
         if self._has_same_partitions:
             return {old_group: list(items)}
@@ -240,8 +240,7 @@ class BackupLoader:
             if restored.replica is not None:
                 engine.write({MetaRow.key(restored.space): meta.encode()})
                 # If the number of partitions changes, only the leases that have keys are restored.
-                # They get new ids, because the ids of different partitions may collide. Clients do
-                # not know the new ids, so all clients must request new leases.
+                # Clients must then request new leases, because they do not know the new ids.
                 restore_leases(engine, restored.space, meta, self._leases[group].values())
 
     def _damaged(self, reason: str) -> CorruptBackup:

@@ -34,7 +34,7 @@ from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 
 @dataclass(slots=True)
 class LogCheck:
-    """Reads and verifies a stopped node's write-ahead log, and holds the results.
+    """One pass over the log, and its results.
 
     ``replicas`` is empty if the log cannot be replayed to its end. ``records`` counts the records
     by type, and ``entries`` counts all stored entries, including overwritten ones. ``locations``

@@ -220,8 +220,8 @@ def _time_after_pending_deadlines(
 
     The time is just after the deadlines of the pending transactions whose primary is `group`, or 0.
     """
-    # With this time, the new partition treats these transactions as expired. It aborts them when
-    # other partitions query their outcome.
+    # With this time, the new partition treats these transactions as expired. Because it has no
+    # record of them, it aborts them when other partitions query their outcome.
     return max(
         (
             info.transaction.not_after + 1
@@ -279,8 +279,7 @@ def _empty_replica(
 ) -> RecoveredReplica:
     """Return an empty replica that is the only voter of the lost partition `group`.
 
-    Its replica id is one that this node has never used in that group. Its log time starts at
-    `stamp`.
+    Its replica id is one that this node has never used in that group.
     """
     known = check.reading.state.retired.get(group, 0)
     present = check.replicas.get(group)
@@ -310,9 +309,7 @@ def _replacement_records(
 ) -> list[Record]:
     """Return the records that create an empty replica for each lost partition.
 
-    Without these replicas, operations that span all partitions would fail forever. Any pending
-    transaction whose primary was lost will be aborted, because the empty replica has no record of
-    it.
+    Without these replicas, operations that span all partitions would fail forever.
     """
     records: list[Record] = []
     for group, new in recreated.items():
@@ -397,8 +394,8 @@ def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
 def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) -> Entry:
     """Return a configuration entry that makes `replica` the only voter of its group.
 
-    The entry has a higher term than any that the replica has seen, and goes at the end of its log.
-    Committing it also commits all earlier entries, which may hold acknowledged writes.
+    The entry has a higher term than any that the replica has seen, and goes at the end of the log.
+    Committing the entry also commits all earlier ones, which may hold acknowledged writes.
 
     `version` is the index of the catalog entry that removes the lost nodes.
     """

@@ -41,9 +41,7 @@ _DESCRIPTIONS = {
     Table.PHASE: "phases of three-phase commits",
     Table.REQUEST: "request ids, so a retry of such a request runs again",
 }
-"""How the loss of each table is described to the operator. Lost keys are named separately, and
-the indexes can be derived again.
-"""
+"""How the loss of each table is described to the operator. Lost keys are named separately."""
 
 
 def touches(holes: Sequence[Hole], space: int, table: Table) -> bool:

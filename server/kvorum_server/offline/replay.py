@@ -31,7 +31,7 @@ def replayed_partition(
 
 
 def rows_at(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica, index: int) -> Overlay:
-    """Return the rows of `replica` after the entry `index`, with any large delete completed."""
+    """Return the rows of `replica` after the entry `index`, with any sweep completed."""
     overlay = Overlay(engine)
     shortened = replace(replica, entries=replica.entries[: index - replica.log_start[0]])
     if replica.group == CATALOG_GROUP:

@@ -77,9 +77,8 @@ class ReplicaReport:
 class DirectoryReport:
     """The result of ``kvorum-server verify`` for one data directory.
 
-    ``boot`` counts the node's starts. ``segments`` counts the log's files with data, and
-    ``spare_segments`` the preallocated ones. ``writes`` and ``entries`` are totals for the log, and
-    ``records`` has the number of records of each type.
+    ``boot`` counts the node's starts. ``segments`` excludes the spare ones. ``writes`` and
+    ``entries`` are totals for the log, and ``records`` has the number of records of each type.
     """
 
     directory: str

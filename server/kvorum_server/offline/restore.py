@@ -127,7 +127,7 @@ class Restore:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvorum-server restore``, which prints JSON lines. Return the exit code."""
+    """Run ``kvorum-server restore``, which prints JSON lines."""
     wanted = _parse_arguments(arguments)
     try:
         restored = restore(wanted, _print_progress)
@@ -142,8 +142,8 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _token_warning(revision_min: int) -> str:
-    """Return the warning that a second restore of a file can reuse fencing tokens. It is always
-    shown, because earlier restores cannot be detected.
+    """Return the warning that a second restore of a file can reuse fencing tokens. The warning is
+    always shown, because earlier restores cannot be detected.
     """
     if revision_min:
         return (

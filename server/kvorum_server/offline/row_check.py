@@ -117,7 +117,7 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
 
 
 class InvalidRow(Exception):
-    """A row is invalid."""
+    """Ends the check of one row. The message is reported as corruption."""
 
 
 class RowCheck:
@@ -180,8 +180,8 @@ class RowCheck:
         }
 
     def run(self, advanced: Callable[[int], None]) -> None:
-        """Check all rows, and periodically call `advanced` with their number so far. Raise
-        EngineDamage if the engine cannot read one.
+        """Check all rows, and periodically call `advanced` with the number checked so far. Raise
+        EngineDamage if the engine cannot read a row.
         """
         self._check_meta()
         start, end = space_prefix(self._space), space_prefix(self._space + 1)

@@ -98,7 +98,7 @@ def verify(data: Path, progress: Progress) -> DirectoryReport:
     verify their checksums.
 
     Raise ConfigError if `data` is not a data directory, DirectoryInUse if a node is running on it,
-    or NewerFormat if this program is too old for it.
+    or NewerFormat if the data needs a newer release.
     """
     with _log_of(data) as disk:
         report = DirectoryReport(str(data))

@@ -64,7 +64,7 @@ class MalformedFrame(ValueError):
 
 
 def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
-    """Return the messages for one peer as an encoded PeerFrame, with the heartbeats first.
+    """Return the messages for one peer as an encoded PeerFrame.
 
     >>> frame = encode_frame([Envelope(1, 1, 2, TimeoutNow(term=3))])
     >>> decode_frame(frame)
@@ -96,12 +96,10 @@ def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
 
 
 def decode_frame(data: bytes) -> tuple[Envelope, ...]:
-    """Return the messages in an encoded PeerFrame. Raises MalformedFrame."""
     return envelopes_of(parse_frame(data))
 
 
 def envelopes_of(frame: peer_pb2.PeerFrame) -> tuple[Envelope, ...]:
-    """Return the messages in `frame`. Raises MalformedFrame."""
     envelopes: list[Envelope] = []
     if frame.HasField("heartbeat_requests"):
         envelopes += _decode_requests(frame.heartbeat_requests)
@@ -120,7 +118,6 @@ def _encode_envelope(envelope: Envelope, proto: peer_pb2.Envelope) -> None:
 
 
 def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
-    """Convert `proto`. Raise MalformedFrame if its message is missing, unknown or invalid."""
     arm = proto.WhichOneof("message")
     if arm is None:
         raise MalformedFrame(

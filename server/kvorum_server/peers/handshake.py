@@ -219,7 +219,7 @@ def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
             "initial nodes have started"
         )
     if other.joining:
-        return  # A member that joined later has no --initial-cluster; it validates this node.
+        return  # A member that joined later has no --initial-cluster, but validates this node.
     if other.initial_cluster_hash != own.initial_cluster_hash and own.discovers:
         raise NotExpected(
             f"{own.name} and {other.name} have found different SRV records; waiting until both "

@@ -131,7 +131,6 @@ class PeerConnections:
             return decision.peer.identity
         except StreamBroken as broken:
             if broken.status == "UNIMPLEMENTED":
-                # The node runs release 0.1, so use the frame protocol next time.
                 self._frames_only_addresses.add(contact.address)
             self.streams.failed(contact, broken.status, str(broken))
             return 0

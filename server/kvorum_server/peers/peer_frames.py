@@ -21,7 +21,7 @@ FRAME_BYTES_MAX: Final = 1024 * 1024
 """The target size of a frame."""
 
 PEER_MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The hard limit for incoming frames. A larger frame ends the stream."""
+"""A larger incoming frame ends the stream."""
 
 ENVELOPE_BYTES: Final = 64
 """The assumed size of a message or log entry without its payload."""

@@ -15,8 +15,7 @@ If this node dials an address and reaches a different node than expected, it rea
   This node logs a warning and retries.
 - Otherwise, if the other node is a member, this node records that the member has moved to that
   address.
-- Otherwise, this node rejects the handshake. If this node belongs to no cluster yet, it also shuts
-  down.
+- Otherwise, this node rejects the handshake. If this node is fresh, it also shuts down.
 
 ``peer_connections.py`` drives this module with asyncio; the simulator uses virtual time.
 """
@@ -96,7 +95,7 @@ class LocalPeer(Protocol):
         """Return the bootstrap record once, on the first initial node, when all others have
         connected. Otherwise return None.
 
-        `fresh` has the hellos of the connected nodes that belong to no cluster yet.
+        `fresh` has the hellos of the connected fresh nodes, by name.
         """
         ...
 
@@ -352,8 +351,7 @@ class PeerStreams:
         own = self._member.introduction()
         hello = own.hello()
         hello.expected_peer = contact.name
-        # Normally the smaller identity dials. If this member has the larger identity, it offers to
-        # keep the stream anyway.
+        # If the peer should have dialled, a member offers to keep the stream anyway.
         hello.keeps_stream = own.bootstrap is not None and 0 < contact.identity < own.identity
         return PeerFrame(hello=hello).SerializeToString()
 
@@ -422,8 +420,7 @@ class PeerStreams:
 
     def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
         """Validate `first`, the reply on a stream that this node has opened to `contact`.
-
-        `certified` is the name in the peer's certificate, or empty without TLS.
+        `certified` is as in :meth:`accept`.
         """
         peer = contact.name or contact.address
         hello = PeerHello(name=peer)
@@ -566,8 +563,8 @@ class PeerStreams:
             self._rejected_by_peer(peer, hello.removal)
 
     def _rejected_by_peer(self, name: str, reason: str) -> None:
-        """Log that the peer `name` has rejected this node's handshake. Stop this node if it has not
-        joined a cluster yet, or if most peers reject it and none is connected.
+        """Log that the peer `name` has rejected this node's handshake. Stop this node if it is
+        fresh, or if most peers reject it and none is connected.
 
         A single rejection does not stop a member, so that an outsider cannot stop a healthy one.
         """
@@ -618,9 +615,6 @@ class PeerStreams:
         return stream
 
     def _bootstrap_when_complete(self) -> None:
-        """Create the cluster once all initial nodes are connected, if this node is listed first in
-        ``initial_cluster``.
-        """
         if self._member.introduction().bootstrap is None:
             # Skip peers that have disconnected since their handshake, because they may have
             # stopped.

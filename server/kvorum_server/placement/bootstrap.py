@@ -1,12 +1,11 @@
-"""The bootstrap record, which holds a cluster's id, its settings and its initial members.
+"""Creates and validates the bootstrap record, and derives settings and configurations from it.
 
 The first node in ``initial_cluster`` creates the record after all initial nodes have connected and
 reported an empty data directory. Each node stores the record before doing anything else and never
 replaces it.
 
-The record lists the name and identity of each initial member. A node that lost its disk restarts
-with a new identity, which does not match the record. Its peers therefore reject it, so it cannot
-vote as the old node.
+The record lists the name and identity of each initial member. The peers of a node that has lost its
+disk therefore reject its new identity, so that the node cannot vote as the old member.
 """
 
 import dataclasses

@@ -1,8 +1,7 @@
-"""The state machine of the catalog: members, placement, feature level, users and roles.
+"""The state machine of the catalog, including the cluster's limits and the status of backups.
 
-The catalog also stores the cluster's limits and the status of backups. ``roster.py``,
-``archive_reports.py`` and ``auth/accounts.py`` implement most changes. This module validates and
-applies commands, stores the result and serves queries.
+``roster.py``, ``archive_reports.py`` and ``auth/accounts.py`` implement most changes. This module
+validates and applies commands, stores the result and serves queries.
 
 All commands are idempotent, so the catalog has no sessions and rejects commands that use one.
 """
@@ -85,9 +84,7 @@ _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
-"""The interval at which an idle catalog appends an entry while auth is enabled. Token expiry
-depends on the persisted log time.
-"""
+"""The interval at which an idle catalog appends an entry (see ``maintenance``)."""
 
 TOKEN_SWEEP_MS = 60_000
 """The interval at which the renewals of expired tokens are deleted."""
@@ -620,7 +617,7 @@ class CatalogMachine:
         return ()
 
     def prefetch(self, requests: Sequence[Submission | Query]) -> None:
-        """Return None, because the catalog is in memory."""
+        """Do nothing, because the catalog is in memory."""
 
     def continue_entry(self) -> None:
         """Do nothing, because the catalog applies each entry in one step."""
@@ -641,7 +638,6 @@ class CatalogMachine:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the state in memory differs from its rows."""
         meta, level, roster, accounts = self._load()
         assert meta == self._meta, "the meta row is stale"
         assert level == self._level, "the level differs from its row"
