@@ -68,7 +68,7 @@ class MachineStatus:
     sessions: int
     leases: int
     counted_leases: int
-    """The leases that count towards ``leases_max``."""
+    """The leases that count towards ``Config.leases_max``."""
     transactions: int
     """Number of transactions that hold locks and whose outcome this group does not know yet."""
     oldest_transaction_since: int | None
@@ -141,7 +141,7 @@ class RunningPrefetch(Protocol):
         ...
 
     def is_waiting(self) -> bool:
-        """Return whether ``advance`` must wait for a ``RowsRead`` event."""
+        """Return whether ``advance`` must wait for the event ``events.RowsRead``."""
         ...
 
     def attach(self) -> None:
@@ -153,7 +153,7 @@ class RunningPrefetch(Protocol):
 
 class StateMachine(Protocol):
     config: Config
-    """The node's options, with the cluster limits as of the last applied entry."""
+    """The node's options, with the limits of ``cluster_limits.py`` as of the last applied entry."""
 
     hash_due: bool
     """Whether the last applied entry requests a hash of the resulting state."""
@@ -217,8 +217,8 @@ class StateMachine(Protocol):
         """Run `query`. The rows of all applied entries must have been written to the engine.
 
         `log_time` must not precede the last applied entry. `last_index` is the end of this
-        replica's log. Only a ``reserve`` query uses it, to wait for the entries that are not
-        applied yet.
+        replica's log. Only a query for a reservation uses that index, to wait for the entries that
+        are not applied yet.
         """
         ...
 

@@ -38,8 +38,8 @@ class EntryKind(enum.IntEnum):
 
 @dataclass(slots=True, unsafe_hash=True)
 class Entry:
-    """A log entry. ``stamp`` is its log time, which never decreases along the log. ``level`` is the
-    feature level under which every replica must apply the payload.
+    """A log entry. ``stamp`` never decreases along the log. ``level`` is the feature level under
+    which every replica must apply the payload.
     """
 
     index: Final[int]
@@ -163,7 +163,7 @@ class Configuration:
         return max(replicas, default=None)
 
     def has_lost(self, replica: ReplicaId) -> bool:
-        """Return whether `replica` was removed. That is permanent, because ids are never reused.
+        """Return whether `replica` was removed, which is permanent.
 
         >>> Configuration((1, 3), (), (), (Member(1, 11), Member(3, 33)), 4).has_lost(2)
         True
@@ -220,8 +220,8 @@ class SnapshotMeta:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteRequest:
-    """Checks, without changing the receiver, whether it would vote in ``term`` (Ongaro's thesis,
-    9.6).
+    """Checks whether the receiver would vote in ``term``, without changing the receiver's state
+    (Ongaro's thesis, 9.6).
 
     ``commit`` is the sender's commit index with Multi-Paxos, and 0 with Raft.
     """
@@ -400,7 +400,7 @@ class HeartbeatRequest:
 
 @dataclass(slots=True, unsafe_hash=True)
 class HeartbeatResponse:
-    """``sent_at`` is the follower's time, which a later heartbeat returns as its ``echo``."""
+    """The response to a HeartbeatRequest. ``sent_at`` is the follower's time."""
 
     term: Final[int]
     round: Final[ReadRound]
@@ -409,7 +409,7 @@ class HeartbeatResponse:
     watched: Final[bool]
     """Whether the sender needs each new commit index immediately, for example for watches."""
     rebuilding: Final[bool]
-    """Whether the sender has lost its state. Release 0.1.0 does not report this."""
+    """Release 0.1.0 does not report this status."""
 
     def __init__(
         self,
@@ -531,7 +531,7 @@ class StateDamage:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotWanted:
-    """Requests a snapshot for a replica that has lost its state but still has its log."""
+    """Requests a snapshot for a replica that is rebuilding."""
 
     term: int
 
@@ -564,9 +564,7 @@ class FitnessReport:
     is_slow: Final[bool]
     """Whether that duration has reached ``Config.slow_sync_ticks``."""
     lacks_accounts: Final[bool]
-    """Whether the node will soon reject requests, because its copy of the users and roles is
-    becoming stale.
-    """
+    """Whether the node will soon reject requests, because its accounts are becoming stale."""
     links: Final[tuple[NodeId, ...]]
     """The peers from which the node receives reports."""
     valid_ms: Final[int]
@@ -666,7 +664,7 @@ class LogRead:
 
 
 class DiskRead:
-    """Rows of a group that threads must read. ``rows`` is None until the event ``RowsRead``."""
+    """Rows of a group that threads must read. ``rows`` is None until ``events.RowsRead``."""
 
     def __init__(self, group: GroupId, keys: list[bytes]) -> None:
         self.group = group

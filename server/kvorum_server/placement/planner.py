@@ -1,10 +1,9 @@
 """Plans which replicas of partitions move to other nodes next.
 
 In a cluster with several partitions, the leader of the catalog runs the planner periodically. The
-planner compares three sets of nodes for each partition:
+planner compares each partition's placement with two other sets of nodes:
 
 - The *targets* are the ideal nodes, computed by consistent hashing (see ``ring.py``).
-- The *placement* lists the nodes that the catalog currently assigns to the partition.
 - The *report* lists the actual members, as last reported by the partition's leader.
 
 The planner returns a few commands that change placements towards the targets. Each partition's
@@ -125,7 +124,7 @@ def next_changes(
         newcomers = {seat.identity for seat in seats}.difference(report.voters, report.learners)
         change = PlaceGroup(group=placement.group, version=placement.version, seats=seats)
         if not newcomers or not is_settled:
-            free.append(change)  # it copies no data, or its group already counts as moving
+            free.append(change)  # no data is copied, or the group already counts as moving
         elif is_possible:
             useful.append(change)
         else:

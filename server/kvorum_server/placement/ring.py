@@ -117,11 +117,10 @@ def place(
     from the fullest node to the emptiest, until their deviations from their shares differ by at
     most one, or no move is possible. Preferred leaders are balanced in the same way.
 
-    Existing replicas stay where possible. When a node is added, replicas normally move only to it.
+    Existing replicas stay where possible. After a join, they normally move only to the new node.
 
-    A node holds a partition at most once, and a node that does not accept replicas gets no new
-    ones. The result is deterministic and independent of input order, so all nodes of a new cluster
-    compute the same one.
+    A node holds a partition at most once. The result is deterministic and independent of input
+    order, so all nodes of a new cluster compute the same one.
 
     >>> nodes = [RingNode(identity=10 * number, number=number) for number in (1, 2, 3)]
     >>> first = place({1: (), 2: (), 3: ()}, nodes, partitions=3, replicas=2)
@@ -312,7 +311,7 @@ def _balance(
     move: Callable[[GroupId, NodeId, NodeId], None],
 ) -> None:
     """Balance replicas or leaders, one `move` of a `movable` group at a time. `excess` is each
-    node's load minus its target, and is updated in place.
+    node's load (see ``LOAD_DIFFERENCE_MAX``), and is updated in place.
     """
     while chain := _next_chain(excess, movable):
         for step in chain:

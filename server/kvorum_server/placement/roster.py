@@ -232,7 +232,7 @@ class Roster:
         version: int,
     ) -> None:
         """Add the joining node `identity` to `placement`, in the role that `expected` specifies. Do
-        nothing if it replaces a member `old` that is not in `placement`.
+        nothing if the node replaces a member `old` that is not in `placement`.
         """
         seats = {seat.identity: seat for seat in placement.seats}
         voter = not expected.learner
@@ -250,7 +250,6 @@ class Roster:
         placement.version = version
 
     def promote(self, name: str, version: int) -> None:
-        """Promote a learner to a voter."""
         expected = self.expected.get(name)
         if expected is not None and self.named(name) is None:
             raise CatalogRejection(
@@ -307,7 +306,7 @@ class Roster:
     def successor(self, identity: NodeId, level: int) -> MemberInfo | None:
         """Return the member that takes over the only partition's replica if `identity` is removed.
 
-        It is a member without a replica, preferably in the same zone.
+        The successor has no replica yet, and is preferably in the same zone.
         """
         member = self.members[identity]
         if self.is_spread or member.learner or level < REPLICAS_LEVEL:

@@ -158,8 +158,8 @@ class CallGuard:
     def accounts_version(self) -> object:
         """Return a value whose change invalidates cached decisions.
 
-        It changes when users or roles change, or when this node's copy of them becomes stale. It
-        also changes with each second of log time, because tokens expire in log time.
+        The value changes when the accounts change or become stale. It also changes with each second
+        of log time, because tokens expire in log time.
         """
         access = self._access
         return access.version, access.log_time // 1000
@@ -219,8 +219,7 @@ class CallGuard:
         """Return the error to reply with, or None if `caller` may call `method`.
 
         `is_recheck` means that the call was admitted earlier. A recheck is audited only if it
-        fails, and ignores the expiry of a renewable token, which is the kind that etcd's clients
-        get.
+        fails, and ignores the expiry of a renewable token.
         """
         required = requirement_of(method)
         if isinstance(required, Unlisted):

@@ -121,7 +121,7 @@ class Connection:
         """Record an accepted call of `method`, and cancel the timeout. Idempotent.
 
         Unless `method` is public, also try to mark the connection as authenticated, which protects
-        it from eviction.
+        the connection from eviction (see ``unauthenticated.py``).
         """
         self.cancel_timeout()
         self._tls_policy.served(self.caller)

@@ -72,7 +72,7 @@ class QueuedStream(ABC, Generic[Item]):
         """Handle one frame from the peer. An exception ends the stream."""
 
     def receive_end(self) -> None:
-        """Close the stream, because the peer has finished sending (a half-close)."""
+        """Called when the peer has finished sending (a half-close)."""
         self.close()
 
     @abstractmethod

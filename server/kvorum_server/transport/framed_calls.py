@@ -37,7 +37,7 @@ cover the time to copy all other partitions.
 
 
 class FramedCall:
-    """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call.
+    """The ``ServicerContext`` of the frame protocol.
 
     `answered` is called before the first response. `recheck` authorizes the caller again.
     """
@@ -109,7 +109,7 @@ class FrameServer:
     ) -> Stream:
         """Start serving a connection. `rest` holds the bytes received after `opening`."""
         # The first frame is incomplete only if the call must be rejected. One possible reason is a
-        # frame above MESSAGE_BYTES_MAX, which the stream rejects only if it gets that limit.
+        # frame above MESSAGE_BYTES_MAX, which the stream rejects only if created with that limit.
         is_complete = _is_complete(rest)
         if is_complete:
             connection.cancel_timeout()

@@ -59,7 +59,7 @@ class End(Protocol):
     lost: "asyncio.Future[None]"
 
     async def close(self) -> None:
-        """Close this incoming connection immediately, and wait until it is closed."""
+        """Close the connection immediately, and wait until it is closed."""
         ...
 
 
@@ -166,7 +166,7 @@ class Listener:
     # --- Accepting ---
 
     def _accept_from(self, listening: socket.socket) -> None:
-        if listening in self._sockets:  # it may have been closed during the retry delay
+        if listening in self._sockets:  # the socket may have closed during the retry delay
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
     def _accept(self, listening: socket.socket) -> None:
@@ -256,7 +256,7 @@ class Listener:
     def serve_http(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """Pass `connection` to the HTTP/1.1 server, unless the TLS policy forbids it."""
+        """Pass `connection` to the HTTP/1.1 server, unless the connection lacks required TLS."""
         protocol = TrackedProtocol(self._http())
         protocol.connection = connection
         transport.set_protocol(protocol)

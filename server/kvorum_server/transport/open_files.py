@@ -19,14 +19,14 @@ STREAMS_DEFAULT_MAX = 32_768
 LIMIT_ADVISED = 4096
 """The lowest limit on open files that a warning recommends."""
 FALLBACK_LIMIT = 10_240
-"""The soft limit to set if the hard limit cannot be used, as on macOS, where it is unlimited."""
+"""The soft limit to set if the hard limit cannot be used, such as the unlimited one of macOS."""
 
 
 def raise_open_file_limit() -> None:
     """Raise this process's soft limit on open files to its hard limit, if the system allows it.
 
-    The usual soft limit of 1,024 protects programs that call ``select``. A node does not call it,
-    and starts no child process that would inherit the raised limit.
+    The usual soft limit of 1,024 protects programs that call ``select``. A node does not call
+    ``select``, and starts no child process that would inherit the raised limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (hard, FALLBACK_LIMIT):

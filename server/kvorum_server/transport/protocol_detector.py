@@ -1,8 +1,8 @@
 """Detects the protocol of a new connection from its first bytes.
 
 The frame protocol (``kvorum_proto/wire/stream.py``) starts with ``kvorum/1`` and a method name.
-HTTP/1.1 starts with a method such as ``GET``. A TLS handshake is rejected here, because the
-listener has already handled it if TLS is enabled. Anything else is treated as HTTP/2.
+HTTP/1.1 starts with a method such as ``GET``. Anything else, except a TLS handshake, is treated as
+HTTP/2.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from kvorum_server.transport.connection import (
 
 PREFIX = b"kvorum/"
 HTTP_METHODS = (b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH ")
-"""The first bytes of an HTTP/1.1 client. An HTTP/2 client starts with ``PRI ``."""
+"""Omits ``PRI ``, with which an HTTP/2 client starts."""
 TLS_HANDSHAKE = b"\x16"
 OPENING_BYTES_MAX = 300
 """Enough for a method name and a token of 200 characters."""
@@ -140,7 +140,8 @@ class ProtocolDetector(asyncio.Protocol):
     def _route_http(self) -> None:
         """Pass the connection to the HTTP/1.1 or HTTP/2 server, once its first bytes show which."""
         first = bytes(self._first)
-        if first.startswith(TLS_HANDSHAKE):  # TLS is off, or the listener would have handled it
+        if first.startswith(TLS_HANDSHAKE):
+            # TLS is off, because the listener would otherwise have performed the handshake.
             self._transport.write(ANSWER)  # a TLS client rejects this as an invalid handshake
             self._transport.close()
         elif first.startswith(HTTP_METHODS):

@@ -20,15 +20,15 @@ from kvorum_server.transport.http2.task_call import TaskCall
 from kvorum_server.transport.waiting import wait_for_any
 
 Direct: TypeAlias = Stream | FramedCall | TaskCall
-"""The transports that pass received frames to a callback and send frames without ``await``."""
+"""The transports that bypass the tasks."""
 
 
 class Wakeup:
     """Ensures that a stream's queued messages are written to its transport.
 
     The stream notifies this object whenever a message is queued. If there is a `transport` and its
-    buffer has space, this object writes the message itself, which is faster than waking a task.
-    Otherwise it wakes the stream's writer task, which waits for space.
+    buffer has space, this object writes the message itself. Otherwise the object wakes the stream's
+    writer task, which waits for space.
     """
 
     __slots__ = ("_is_scheduled", "_loop", "_stream", "_transport", "_unwritten", "_waiting")
@@ -101,8 +101,8 @@ async def drive(
     transport: Transport,
     on_end: Callable[[BaseException | None], None],
 ) -> list[BaseException]:
-    """Exchange messages between `stream` and `transport` until the stream ends. One task reads from
-    the transport, and another writes to it. Return the exceptions that these tasks raised.
+    """Exchange messages between `stream` and `transport` until the stream ends. Return the
+    exceptions that the reader and writer tasks raised.
 
     The callback `on_end` is called once when the stream ends, even if this coroutine is cancelled.
     Its argument is the exception that ended the stream, or None. No message is received afterwards.

@@ -81,7 +81,7 @@ class _BySource:
 
 
 class UnauthenticatedConnections:
-    """Limits the memory of unauthenticated connections, and the file descriptors of all.
+    """The resource usage and limits of one port's connections.
 
     Methods that return connections have evicted them at a limit. The caller must close them.
 
@@ -100,8 +100,9 @@ class UnauthenticatedConnections:
         self._rejections = rejections or Rejections()
         self._files_max = files_max
         self._client_files_max = files_max - min(UNAUTHENTICATED_MAX, files_max // 4)
-        """The maximum number of file descriptors for authenticated client connections. It is lower
-        than `files_max`, so that other nodes, health checks and administrators can still connect.
+        """The maximum number of file descriptors for authenticated client connections. These are
+        never evicted, so the number is lower than `files_max` to let other nodes, health checks and
+        administrators connect.
         """
         self._authenticated_files = 0
         self._overhead_bytes_max = max(clients_max, TLS_CONNECTIONS_MIN) * TLS_OVERHEAD_BYTES
@@ -134,17 +135,13 @@ class UnauthenticatedConnections:
     def buffer(
         self, connection: UnauthenticatedConnection, size: int
     ) -> list[UnauthenticatedConnection]:
-        """Record that `connection` has `size` bytes of received data in memory."""
         if connection in self._all:
             self.buffered_bytes += size - connection.buffered_bytes
             connection.buffered_bytes = size
         return self._evict()
 
     def can_admit(self, connection: UnauthenticatedConnection) -> bool:
-        """Return whether the node has capacity to keep `connection` as an authenticated connection.
-
-        Such connections are never evicted, so they may use only ``_client_files_max`` descriptors.
-        """
+        """Return whether the node has capacity to keep `connection` as an authenticated one."""
         return self._authenticated_files + connection.files <= self._client_files_max
 
     @property

@@ -14,8 +14,8 @@ SLOW_REQUEST_SECONDS: Final = 2.0
 """A request that holds memory for this long is evicted first when memory is short."""
 
 INFLATED_BYTES_PER_TICK: Final = 2 * MESSAGE_BYTES_MAX
-"""The decompressed bytes that all requests may produce per tick. Decompression blocks the event
-loop, and a small request can expand a thousandfold.
+"""The decompressed bytes that all requests may produce per ``connection.TICK_SECONDS``.
+Decompression blocks the event loop, and a small request can expand a thousandfold.
 """
 FREE_INFLATION_FACTOR: Final = 16
 """A request with at most this compression ratio is exempt from INFLATED_BYTES_PER_TICK."""
@@ -39,7 +39,7 @@ class PendingRequest(Protocol):
 class RequestBudget:
     """Limits the memory that a node uses to buffer requests until their handlers read them.
 
-    It also limits how many request bytes are decompressed per timer tick.
+    It also enforces ``INFLATED_BYTES_PER_TICK``.
     """
 
     def __init__(self, bytes_max: int = REQUEST_BYTES_MAX) -> None:
@@ -80,7 +80,6 @@ class RequestBudget:
         return message
 
     def tick(self) -> None:
-        """Renew the allowance for decompression. Called every ``connection.TICK_SECONDS``."""
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
 

@@ -219,8 +219,8 @@ class Call:
 
     def _pass_to_handler(self, message: bytes) -> None:
         # The caller may have lost its access since the headers, so a late message needs a recheck.
-        # Held memory reveals such a message, because the connection accounts for every call whose
-        # message did not arrive together with its headers.
+        # Held memory reveals such a message, because `Http2Connection.receive` runs `account` for
+        # every call whose message did not arrive together with its headers.
         is_late = self._held_bytes > 0 and not self.has_request
         self.has_request = True
         if self.counts is not None:

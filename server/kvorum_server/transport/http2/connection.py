@@ -45,7 +45,7 @@ STALL_CHECKS_MAX: Final = 5
 short of memory for responses.
 """
 PENALTY_TICKS: Final = 240
-"""How long a connection has a stricter limit for large responses after an unread one was reset."""
+"""How long ``Outbox.is_penalized`` stays set after an unread response was reset."""
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
 SILENCE_TICKS_MAX: Final = 120
@@ -183,10 +183,10 @@ class Http2Connection:
         return data
 
     def _queue_follow_ups(self) -> bool:
-        """Queue the PING that follows a GOAWAY and the RST_STREAMs that follow early responses.
-        Return whether there were any.
+        """Queue the PING that follows a GOAWAY, and the RST_STREAMs that follow responses to
+        incomplete requests. Return whether anything may have been queued.
 
-        Call :meth:`_drain_engine` first, or they would overtake the frames that they must follow.
+        Call :meth:`_drain_engine` first, or these frames would overtake the ones they must follow.
         """
         if not (self._needs_shutdown_ping or self._context.half_open):
             return False

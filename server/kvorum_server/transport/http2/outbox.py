@@ -15,7 +15,7 @@ from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, ReplyBudget
 from kvorum_server.transport.http2.engine import Engine, EngineError
 
 STREAM_BYTES_MAX: Final = 64 << 10
-"""A stream with more than this in its queue accepts no further message."""
+"""A stream with more queued bytes than this accepts no further message."""
 PROGRESS_BYTES_MIN: Final = 8 << 10
 """The minimum number of bytes that shows that a client is still reading its replies.
 
@@ -162,7 +162,7 @@ class Outbox:
     def is_sent(self, stream_id: int) -> bool:
         """Return whether the whole response of the finished call on `stream_id` has been sent.
 
-        The caller must first fetch all pending output with the HTTP/2 library's ``data_to_send``,
+        The caller must first fetch all pending output with the engine's ``data_to_send``,
         because this method does not see queued headers or trailers.
         """
         # Even after the last byte of the body, the engine needs an open window to send trailers.

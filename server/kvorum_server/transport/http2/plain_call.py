@@ -86,10 +86,7 @@ class PlainQueue:
 
 
 class PlainCall(asyncio.Transport):
-    """An adapter that lets the node's HTTP/1.1 server handle one non-gRPC HTTP/2 request.
-
-    To the HTTP/1.1 server, this object is the asyncio transport of a client connection. It delivers
-    the request in HTTP/1 format, and converts the server's response to HTTP/2.
+    """One request, which the HTTP/1.1 server sees as the transport of a client connection.
 
     The whole response is buffered even if the client reads slowly, unless the request handler calls
     :meth:`leave_queue`. The buffered bytes count against the node's limit on unsent replies.
@@ -133,7 +130,7 @@ class PlainCall(asyncio.Transport):
         """
         self._has_flow_control = True
         self._queue.remove(self)
-        # Otherwise a long watch would be the first to be evicted, as the oldest request.
+        # Otherwise the `RequestBudget` would evict a long watch first, as the oldest request.
         if self._call.pinned_bytes <= SMALL_REQUEST_BYTES:
             self._call.pin(-self._call.pinned_bytes)
 
@@ -217,4 +214,4 @@ class PlainCall(asyncio.Transport):
         """Do nothing, because the whole request has been delivered."""
 
     def resume_reading(self) -> None:
-        """Do nothing, because the whole request has been delivered."""
+        """Do nothing, because reading is never paused."""

@@ -29,8 +29,8 @@ AUTHORIZATIONS_MAX: Final = 256
 CREDENTIALS_BYTES_MAX: Final = 1024
 """Longer credentials are truncated before they are cached. No valid token is that long."""
 CALL_OVERHEAD_BYTES: Final = 16 << 10
-"""The estimated memory of a non-gRPC request or a public gRPC call. Counting it against the limit
-for requests caps the number of such calls.
+"""The estimated memory of a non-gRPC request or a public gRPC call. Counting this memory against
+the ``RequestBudget`` caps the number of such calls.
 """
 
 
@@ -90,7 +90,7 @@ class Rejection:
 
 
 class Router:
-    """Authorizes each call on one HTTP/2 connection, and selects its handler by the request path.
+    """The routes and cached authorizations of one connection.
 
     ``methods`` is keyed by path. ``open_plain`` returns the handler of a request that is not gRPC.
     """

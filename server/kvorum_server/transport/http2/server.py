@@ -23,7 +23,7 @@ iteration, so that other work can run.
 LINGER_SECONDS = 1.0
 """How long to wait for the client to close. Closing first could discard the last responses."""
 SHUTDOWN_PING_SECONDS = 0.5
-"""How long a client may take to acknowledge the shutdown notice."""
+"""How long a client may take to acknowledge the PING of ``Http2Connection.begin_shutdown``."""
 
 
 class Http2Server:

@@ -58,8 +58,8 @@ class Tasks:
 
 
 class TaskCall:
-    """A gRPC call that is served by a coroutine. The coroutine starts when the first request
-    message or the half-close arrives, and is cancelled if the call is cancelled.
+    """The ``ServicerContext`` of gRPC. The coroutine `serve` starts when the first request message
+    or the half-close arrives, and is cancelled if the call is cancelled.
 
     At most one request message is buffered for the coroutine. HTTP/2 flow control holds back
     further messages until the coroutine has read that message. If `is_stepped`, the coroutine runs
@@ -184,8 +184,8 @@ class TaskCall:
             self.call.pause_reading()
         else:
             self._has_ended = True
-        # The message of a stepped unary call is not pinned, because its handler starts immediately
-        # and applies its own limit.
+        # The message of a stepped unary call does not count against the `RequestBudget`, because
+        # its handler starts immediately and applies its own limit.
         is_admitted = self._is_stepped and self.call.kind == UNARY
         if len(message) > UNCOUNTED_MESSAGE_BYTES and not is_admitted:
             self.call.pin(len(message))
