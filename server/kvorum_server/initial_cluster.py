@@ -26,7 +26,7 @@ _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?")
 class InitialCluster:
     """The (name, address) pairs of a new cluster, in the order given.
 
-    The order matters, because the first node bootstraps the cluster. Whitespace around names and
+    The order matters, because it selects the ``bootstrapper``. Whitespace around names and
     addresses and a trailing comma are ignored. Host names are not resolved here; each node resolves
     them when it connects.
 

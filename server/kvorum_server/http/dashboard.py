@@ -1,8 +1,7 @@
 """The dashboard page and its JSON API, which every node serves.
 
 The page is served from ``pages/``, loads no external resources, and renders user data only as text.
-It shows what the viewer is permitted to see. With auth enabled, the viewer logs in and a cookie
-stores the token.
+With auth enabled, the viewer logs in and a cookie stores the token.
 """
 
 import asyncio
@@ -126,7 +125,6 @@ class Dashboard:
     # --- Authentication ---
 
     async def _login(self, request: web.Request) -> web.Response:
-        """Exchange a password for a token cookie."""
         # Requiring JSON blocks cross-site form posts.
         if request.content_type != "application/json":
             raise_http_error(415, "a login request must be JSON with user and password")

@@ -34,7 +34,7 @@ HEADERS: Final = {"Content-Type": "application/json", "X-Content-Type-Options": 
 QUICK_MESSAGE_BYTES: Final = 512
 """The size of the largest response message that is converted to JSON immediately.
 
-Larger messages are converted one chunk at a time, so that they do not block the event loop.
+Larger messages are converted one part at a time, so that they do not block the event loop.
 """
 
 
@@ -222,7 +222,7 @@ class JsonExchange(HttpExchange):
         self._add_unsent(-held_bytes)
 
     async def _encode(self, message: bytes) -> AsyncIterator[bytes]:
-        """Yield `message` as JSON. Every chunk except the last has at least PART_BYTES bytes."""
+        """Yield `message` as JSON. Every part except the last has at least PART_BYTES bytes."""
         texts = encode_response(self._signature.response.FromString(message))
         if len(message) <= QUICK_MESSAGE_BYTES:
             yield "".join(texts).encode()

@@ -66,14 +66,14 @@ class Instruments:
         self.syncs = Histogram()
         """Durations of the write-ahead log's syncs."""
         self.transitions: Counter[str] = Counter()
-        """How often each replica event, such as "state lost", has occurred."""
+        """How often each ``Transition``, such as "state lost", has occurred."""
         self.campaigns = 0
         """The number of elections in which a replica of this node was a candidate."""
         self.leader_changes: Counter[GroupId] = Counter()
         self._leaders: dict[GroupId, str | int] = {}
 
     def record_turn(self, effects: Effects, started_at: float, ended_at: float) -> None:
-        """Record a turn that ran from `started_at` to `ended_at`, after its replies were sent."""
+        """Record a turn. `ended_at` is the time after its replies were sent."""
         self.turns.observe(ended_at - started_at)
         for served in effects.served:
             self._count(served, ended_at)

@@ -61,7 +61,7 @@ _silent.addHandler(logging.NullHandler())
 
 
 class OverLimitProtocol(asyncio.Protocol):
-    """Rejects a new HTTP connection with status 503 because too many connections are open."""
+    """Rejects a connection that exceeds ``CONNECTIONS_MAX``."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport = cast(asyncio.WriteTransport, transport)
@@ -101,7 +101,6 @@ class HttpServer:
       media type.
     - `pages` lists additional routes for the node's main port.
     - `calls` counts the API calls that are running on those routes.
-    - `key_bytes_max` raises the limit on the length of a URL, which can contain keys.
     - `authorize` is a callback that checks whether a client may access a URL path.
     - `logins` verifies the passwords of HTTP Basic authentication.
     - `rejections` counts the connections that are rejected at a limit.
@@ -180,9 +179,7 @@ class HttpServer:
     async def _run(
         self, routes: Sequence[web.RouteDef], calls: ApiCalls | None = None
     ) -> Callable[[], asyncio.Protocol]:
-        """Start an aiohttp application that serves `routes`, and return its asyncio protocol
-        factory, which enforces ``CONNECTIONS_MAX``.
-        """
+        """Start serving `routes`. Return a protocol factory that enforces ``CONNECTIONS_MAX``."""
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)
 

@@ -66,7 +66,9 @@ RESCUE_ROLE = Role(
     capabilities=CAPABILITIES,
 )
 UNLIMITED = Permissions.of([RESCUE_ROLE])
-"""All permissions. They apply while auth is disabled, and to the user ``RESCUE_NUMBER``."""
+"""All permissions. They apply while auth is disabled, and to the rescue token of an operator who
+is locked out (see ``auth/tokens.py``).
+"""
 
 
 class Access:
@@ -92,7 +94,7 @@ class Access:
         """The last time at which the accounts were current, or None if they never were."""
         self._now = 0
         self._readable_revisions: dict[GroupId, int] = {}
-        """The revision of each partition shortly before the permissions became stale."""
+        """The revision of each partition shortly before the accounts became stale."""
         self._compiled: dict[int, Permissions] = {}
         """Each user's permissions, cached for one table of accounts and its version."""
         self._compiled_of: AccountTable | None = None
@@ -106,8 +108,6 @@ class Access:
         if replica is not None and replica.is_current(self.fresh_ms):
             self._fresh_at = now
         elif self.is_enforced and not self._is_stale:
-            # The accounts may become stale. A group that stays at this revision has only data
-            # that the user could already read.
             self._readable_revisions = {
                 group: partition.machine.status().revision
                 for group, partition in self._replicas.items()
@@ -261,7 +261,6 @@ class Access:
         if auth is disabled or the client has not logged in.
         """
         accounts = self._accounts
-        # A client that has not logged in sends either nothing or its user name in place of a token.
         if accounts is None or not accounts.enabled or not token or claimed_user(token) is not None:
             return None
         try:
@@ -270,7 +269,6 @@ class Access:
             return Error(code=UNAUTHENTICATED, message=str(rejection))
 
     def roles_of(self, name: str) -> list[Role]:
-        """Return the roles of a user, or an empty list if the user does not exist."""
         accounts = self._accounts
         user = self.user(name)
         return [] if accounts is None or user is None else accounts.roles_of(user)
@@ -349,7 +347,6 @@ class Access:
         return permissions if isinstance(permissions, Permissions) else None
 
     def _compiled_permissions(self, accounts: AccountTable, identity: Identity) -> Permissions:
-        """Return the union of the user's roles, which is cached until the accounts change."""
         if self._compiled_of is not accounts or self._compiled_version != accounts.version:
             self._compiled_of = accounts
             self._compiled_version = accounts.version
@@ -415,7 +412,7 @@ class Access:
     def check_revocation(self, name: str, token: str, capability: Capability) -> Error | None:
         """Return an error if the user of a running call has lost its login or `capability`.
 
-        An expired token and stale permissions are accepted, so that a long call can finish.
+        An expired token and stale accounts are accepted, so that a long call can finish.
         """
         identity = self.identify(name, token, allow_expired=True)
         if identity is None or isinstance(identity, Error):

@@ -22,7 +22,9 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 HAND_OVER_TICKS = 8
-"""The minimum interval between two transfers that a node starts for balancing."""
+"""The minimum interval between two transfers that a node starts for balancing. Transfers are spaced
+out because a group rejects commands during its transfer.
+"""
 
 DOUBLINGS_MAX = 6
 """The number of times that failed transfers can double ``preferred_leader_wait_ms``."""
@@ -134,8 +136,7 @@ class Balancing:
 
         A healthy node is connected, passes ``Fitness.may_lead``, has caught up, has free space, and
         is neither draining nor leaving. The wait keeps a flapping node from taking over each time
-        it returns, and doubles after each failed transfer. A node's transfers are at least
-        ``HAND_OVER_TICKS`` apart, because a group rejects commands during its transfer.
+        it returns, and doubles after each failed transfer.
         """
         if not self._is_healthy(successor, replica, catalog):
             self._healthy_since.pop(replica.group, None)

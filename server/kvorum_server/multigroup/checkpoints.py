@@ -1,7 +1,7 @@
 """Scheduling of engine flushes, and the actions that wait for them.
 
-A *checkpoint* flushes the engine, records in the write-ahead log that the state is durable up to
-certain applied indexes, and then compacts the log. A received *snapshot* must be flushed before it
+A checkpoint flushes the engine, records in the write-ahead log that the state is durable up to
+certain applied indexes, and then compacts the log. A received snapshot must be flushed before it
 is installed. A node near its quota flushes to learn the size of its data (``space.py``). One flush
 runs at a time, in a worker thread, and it serves all requests made before it started.
 """
@@ -148,8 +148,7 @@ class Checkpoints:
         self._wanted = False
         self.finished += 1
         # The noted index is invalid if the replica has since been removed, lost its data or
-        # installed a snapshot. Such a replica is left out of the record, and its log is not
-        # compacted.
+        # installed a snapshot.
         saved = [
             (replica, index)
             for group, (space, index) in noted.items()

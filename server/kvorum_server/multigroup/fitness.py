@@ -213,8 +213,8 @@ class Fitness:
         }
 
     def may_lead(self, peer: NodeId) -> bool:
-        """Return False if `peer` is slow, is on ``Probation`` or has a worse ``rank`` than this
-        node. A peer without a report may lead.
+        """Return False if `peer` is slow, is on probation (see ``stalls.py``) or has a worse
+        ``rank`` than this node. A peer without a report may lead.
         """
         report = self._reports.get(peer)
         if report is None:
@@ -245,8 +245,7 @@ class Fitness:
             since = self._outranked_since[replica.group] = earlier.get(replica.group, self._ticks)
             if self._ticks - since < self._config.election_ticks_max:
                 continue
-            # Unless it hangs, a slow disk alone is not a reason until the peers have proven to be
-            # faster.
+            # A disk that is slow but not hung justifies a transfer only if the peers are faster.
             has_reason = is_outpaced or self.is_hung or self.own.lacks_accounts
             if self.own.is_slow and not has_reason:
                 continue

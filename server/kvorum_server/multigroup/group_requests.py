@@ -115,7 +115,7 @@ class GroupRequests:
         """The number of calls to each group that were dropped since the last tick."""
 
     def tick(self) -> None:
-        """Expire retry timers and unanswered calls. The sender of a call must resend it."""
+        """Expire retry timers and unanswered calls."""
         self._ticks += 1
         self._early_retries.clear()
         for number, call in list(self._calls.items()):
@@ -140,10 +140,7 @@ class GroupRequests:
         on_result: ResultCallback | None = None,
         deferred: bytes = b"",
     ) -> None:
-        """Send `command` to the leader of `group`. `on_result` gets the result, if one arrives.
-
-        If the call sends a ``DeferredRequest``, `deferred` is the name of that request.
-        """
+        """Send `command` to the leader of `group`. `on_result` gets the result, if one arrives."""
         self._last_number += 1
         commands = CommandBatch(submissions=[command]).SerializeToString()
         call = self._calls[self._last_number] = GroupRequest(
@@ -170,8 +167,7 @@ class GroupRequests:
             return
 
         def on_result(deferred: DeferredRequest, result: Result) -> None:
-            # A response may require a command in this partition's own log. That command is queued
-            # until the log accepts it.
+            # A follow-up stays queued until the log accepts it.
             command = deferred.conclude(result)
             if command is not None and replica.is_leader:
                 replica.requests.queue_follow_up(

@@ -63,8 +63,7 @@ ORPHAN_TIMEOUTS = 30
 REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
 """The ticks between checks of all groups, which also resend missing reports.
 
-``IDLE_REPORT_TICKS`` applies while the node leads no group and the catalog is unchanged. A group
-with a change in progress is checked at every tick.
+``IDLE_REPORT_TICKS`` applies while the node leads no group and the catalog is unchanged.
 """
 
 TOKEN_KEY_BYTES = 32
@@ -119,7 +118,7 @@ class MembershipManager:
         self._is_releasing = False
         """Whether removed users may have further sessions or leases to end."""
         self._settled: set[GroupId] = set()
-        """Groups that needed no action at the last check. They are checked less often."""
+        """Groups that needed no action at the last check."""
         self._up_to_date: dict[GroupId, tuple[Configuration, int]] = {}
         """The configuration and the placement's version at which each group needed no change."""
 
@@ -211,7 +210,7 @@ class MembershipManager:
         catalog = self._directory.catalog
         self._settled.discard(replica.group)
         if catalog is None:
-            # Without a catalog, this node cannot know the placement, so another should lead.
+            # Without a catalog, this node cannot know the placement, so another node should lead.
             hand_over(replica, self._fitness.working_peers, target=None)
             return
         placement = catalog.placement(replica.group)

@@ -33,7 +33,7 @@ CHECK_MS = 900
 """The minimum interval between the checks that start a run automatically."""
 
 BATCH_MS = 10
-"""The mean interval between the batches of compacted history that a reclaim deletes. They are in
+"""The mean interval between the batches of compacted history that ``clean`` deletes. They are in
 addition to the one batch per tick of ``DiskSpace.maintain``.
 """
 

@@ -46,8 +46,8 @@ def next_step(
     Args:
         placement: The desired members. It is ignored if it is older than `configuration`.
         caught_up: The learners with a nearly complete log.
-        able: The healthy replicas, including the leader. A change of voters waits until these
-            replicas form a quorum of the new configuration.
+        able: The replicas that responded recently and have their state, including the leader. A
+            change of voters waits until these replicas form a quorum of the new configuration.
         voters_min: No voter is removed if fewer than this number would remain.
         gone: Replica ids that their nodes have rejected as outdated. A learner with such an id is
             added again under a new id.
@@ -178,9 +178,8 @@ def _unless_stuck(
     name_of: Callable[[NodeId], str],
 ) -> Step:
     """Return the step to `changed` if the `able` replicas form a quorum in it, or else wait."""
-    # `able` holds the replicas that responded recently and have intact data. A voter that has lost
-    # its data can still help to commit entries. It is excluded from `able` anyway, because it may
-    # need to copy the data from a voter that this change would remove.
+    # A rebuilding voter can still help to commit entries. It is excluded from `able` anyway,
+    # because it may need a snapshot from a voter that this change would remove.
     if keeps_serving(configuration, changed, able):
         return Step(changed)
     missing = [

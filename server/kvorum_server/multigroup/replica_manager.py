@@ -304,13 +304,11 @@ class ReplicaManager:
             for replica in self._active.values()
             if replica.has_work or self._can_apply(replica)
         ]
-        # Rotate the order, because all groups share the turn's budget.
+        # Rotate the order, because all groups share one `TurnBudget`.
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
-        """Apply committed entries, and return the replicas that applied any. Some may be left for a
-        later turn, for example to send messages first.
-        """
+        """Apply committed entries, and return the replicas that applied any."""
         # Applying a large entry takes milliseconds, so let the node send its messages and write its
         # log records first. A follower also waits until its own log write is durable, because the
         # leader is waiting for the follower's acknowledgement of that write. A follower with
@@ -339,7 +337,6 @@ class ReplicaManager:
         return must_wait and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
-        """Include `replica` in the current turn, which visits only active replicas."""
         if self._active.get(replica.group) is not replica:
             self._wake(replica)
             self._active[replica.group] = replica
@@ -522,7 +519,7 @@ class ReplicaManager:
                 while replica.consensus.has_ready():
                     replica.drain(outbox)
             replicas = []
-            # Held messages may be sent only when all earlier log records are durable. That is
+            # The messages in `outbox.held` wait until all earlier log records are durable. That is
             # already the case if no record is queued and no write is in flight.
             if outbox.held and not outbox.records and not self._writes:
                 held, outbox.held = outbox.held, []
@@ -580,7 +577,7 @@ class ReplicaManager:
             replica.transfers.sharers = sending
             replica.requests.stopping = self.stopping
             # A watched replica gets each commit index immediately. The catalog always needs that,
-            # because followers authorize reads with their own replica of it.
+            # because followers authorize reads with their own accounts.
             is_catalog = replica.group == CATALOG_GROUP
             replica.consensus.watched = is_catalog or self._watches.is_watched(replica.group)
             replica.consensus.advance_to(ticks - 1)  # `replica.tick` counts the current tick
@@ -591,7 +588,8 @@ class ReplicaManager:
             if replica.is_leader:
                 self._group_requests.run_deferred_requests(replica, outbox)
             if space.is_full:
-                # Prefer a fit peer. The second call does nothing if a transfer has started.
+                # Prefer a peer that passes `Fitness.may_lead`. The second call does nothing if a
+                # transfer has started.
                 leave_full_disk(self._activate(replica), self.fitness.fit_peers)
                 leave_full_disk(replica, self.fitness.working_peers)
         has_history = self.space.maintain()
@@ -657,8 +655,8 @@ class ReplicaManager:
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
         replica.transfers.catch_ups.produce(outbox)
-        # If the replicas' hashes differ and none has a majority, this state may be the corrupt one,
-        # so it must not be copied.
+        # If the replicas' states differ and none has a majority (see `replica/state_check.py`),
+        # this state may be the corrupt one, so it must not be copied.
         if not replica.state_check.lacks_majority:
             replica.transfers.produce(outbox)
         receiver = replica.transfers.arrived()

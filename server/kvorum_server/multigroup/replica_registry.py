@@ -106,7 +106,7 @@ class ReplicaRegistry:
     # --- Creation and removal ---
 
     def begin(self, bootstrap: Bootstrap) -> None:
-        """Adopt the cluster's settings from `bootstrap`, which creating a replica requires."""
+        """Adopt the cluster's settings from `bootstrap`. Replicas are created with them."""
         self.bootstrap = bootstrap
         self.config = with_cluster_settings(self.config, bootstrap)
 

@@ -36,7 +36,7 @@ class Operation(NamedTuple):
 
 
 class RestApi:
-    """Serves the REST API on one node, and checks the client's permissions for each request.
+    """Serves the REST API on one node.
 
     `hosts` is a function that returns the names allowed in a request's ``Host`` header. IP
     addresses and ``localhost`` are always allowed.

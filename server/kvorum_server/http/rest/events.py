@@ -65,8 +65,8 @@ def _id_of(positions: Sequence[Position]) -> dict[int, tuple[int, int]]:
 
 
 class EventOutput:
-    """Sends the changes of one watch as server-sent events. Each event has an ID from which a
-    client can resume without missing or repeating a change.
+    """Sends the events of one watch, each with an ID from which a client can resume without missing
+    or repeating a change.
 
     `group_of` is a function that returns the partition of a key.
     """

@@ -60,7 +60,6 @@ async def put_key(call: RestCall) -> web.StreamResponse:
 
 
 async def delete_key(call: RestCall) -> web.StreamResponse:
-    """Handle DELETE. Raise KeyNotFound if the key does not exist."""
     key = _key_of(call)
     preconditions = Preconditions(call.request)
     async with call.backend.admitted(len(key)):
