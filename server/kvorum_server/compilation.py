@@ -1,6 +1,6 @@
 """Detect whether the server's performance-critical modules run as C extensions or as plain Python.
 
-``tools/build/hatch_build.py`` compiles those modules during installation.
+``tools/build/hatch_build.py`` compiles those modules during installation, only for speed.
 """
 
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -8,7 +8,6 @@ from importlib.util import find_spec
 
 
 def is_compiled() -> bool:
-    """Return whether the core runs as C extensions, which affects only its speed."""
     core = find_spec("kvorum_server.multigroup.replica_manager")
     assert core is not None
     assert core.origin is not None

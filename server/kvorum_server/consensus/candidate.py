@@ -1,8 +1,7 @@
 """The behavior of a replica while it is a candidate in a leader election.
 
-A candidate first runs a pre-vote, which does not increase any term. A replica that cannot win
-therefore does not disrupt the group. Raft and Multi-Paxos differ in what the winner does next (see
-``Elections.elected``).
+A pre-vote does not increase any term. A replica that cannot win therefore does not disrupt the
+group. Raft and Multi-Paxos differ in what the winner does next (see ``Elections.elected``).
 """
 
 from typing import TYPE_CHECKING
@@ -22,8 +21,8 @@ if TYPE_CHECKING:
 
 
 class Candidate:
-    """The role of a replica during an election. It counts the responses to its pre-vote, and then
-    the votes in the next term (Raft paper, section 5.2).
+    """Counts the responses to a pre-vote, and then the votes in the next term (Raft paper, section
+    5.2).
     """
 
     __slots__ = ("connection_lost", "core", "is_pre_vote", "next_term", "tally", "votes")

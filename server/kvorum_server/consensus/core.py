@@ -86,12 +86,9 @@ class ConsensusCore:
     """
 
     rebuilding: bool
-    """Whether this replica has lost its state and waits for a snapshot. It still acknowledges
-    entries and votes, but cannot apply or serve.
-
-    It may have the only up-to-date log, so it campaigns after rejecting a candidate with an older
-    log, or after several election timeouts without a leader. It then leads only until an intact
-    voter has its log.
+    """A rebuilding replica may have the only up-to-date log, so it campaigns after rejecting a
+    candidate with an older log, or after several election timeouts without a leader. It then leads
+    only until an intact voter has its log.
     """
 
     elapsed: int
@@ -331,7 +328,8 @@ class ConsensusCore:
         """Record that a batch of log entries has been synced to disk. `index` and `term` identify
         the last entry of the batch.
 
-        The caller must report batches in the order in which they were written.
+        The caller must report batches in the order in which they were written, because a report
+        also covers all earlier batches.
         """
         # If entries of the batch were overwritten in the meantime, `confirm` does not mark their
         # replacements as durable.
@@ -352,8 +350,8 @@ class ConsensusCore:
     def transfer(self, target: ReplicaId) -> bool:
         """Start a leader transfer to `target`, a live voter that does not need a snapshot.
 
-        Return whether it has started. Proposals are rejected during the transfer, for at most the
-        minimum election timeout.
+        Return whether the transfer has started. It makes the leader reject proposals, for at most
+        the minimum election timeout.
         """
         return isinstance(self.state, Leader) and self.state.transfer(target)
 
@@ -372,7 +370,8 @@ class ConsensusCore:
         """Record the lost connection to `replica`, and normally start a pre-vote if that replica is
         the leader.
 
-        The caller must first allow a short, random time for reconnecting.
+        The caller must first wait for a short, random time, so that the connection can recover and
+        the followers do not all campaign together.
         """
         self.disconnected.add(replica)
         # A voter with a faster disk should win, so this replica waits for its election timeout.
@@ -387,7 +386,7 @@ class ConsensusCore:
     def compact(self, index: int) -> SnapshotMeta:
         """Drop the entries up to `index` from memory and return the new start of the log.
 
-        The entries must be applied and covered by a durable checkpoint.
+        The entries must be covered by a checkpoint, because a restart may not replay them.
         """
         assert index <= self._applied, "cannot compact unapplied entries"
         self.log.cut(index)
@@ -429,7 +428,7 @@ class ConsensusCore:
 
     def rebuild(self, meta: SnapshotMeta) -> bool:
         """Resume applying after ``meta.index``, once a snapshot has restored the lost state. The
-        caller must write a StateRebuilt record.
+        caller must write a StateRebuilt record to the write-ahead log.
 
         Return False and change nothing if the snapshot is older than the log's start, or newer than
         the last committed, durable entry. For a newer one, try :meth:`install`.
@@ -550,10 +549,7 @@ class ConsensusCore:
         )
 
     def quorum_has_space(self) -> bool:
-        """Return whether the recently active replicas with free disk space form a quorum.
-
-        Always True if no disk is full, or if this replica is not the leader.
-        """
+        """See ``ReplicaHealth.quorum_has_space`` in ``health.py``."""
         return not isinstance(self.state, Leader) or self.state.health.quorum_has_space()
 
     def with_state(self) -> set[ReplicaId]:
@@ -613,9 +609,6 @@ class ConsensusCore:
         )
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the group's membership as of the log index `index`, to store in a snapshot. The
-        entry at `index` must not be compacted.
-        """
         return self.log.configuration_at(index)
 
     def check_invariants(self) -> None:

@@ -173,12 +173,12 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica, which has lost its state but not its log, should campaign
-        after rejecting the pre-vote `request` from `source`.
+        """Return whether this replica is rebuilding and should campaign after rejecting the
+        pre-vote `request` from `source`.
 
-        Such a replica cannot serve clients, but it may have the only log that can win an election.
-        As the leader, it can copy that log to `source`. It therefore campaigns if `source` is a
-        voter that is too far behind to win, and the entries that `source` lacks are not compacted.
+        Such a replica may have the only log that can win an election. As the leader, it can copy
+        that log to `source`. It therefore campaigns if `source` is a voter that is too far behind
+        to win, and the entries that `source` lacks are not compacted.
         """
         core = self.core
         return (

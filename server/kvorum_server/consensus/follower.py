@@ -56,7 +56,7 @@ class Follower:
         """Return the latest time (ms) at which the leader had committed nothing beyond `applied`,
         or 0.
 
-        This estimate for health checks ignores network delays. Stale reads use ``Freshness``.
+        This estimate for health checks ignores network delays. Stale reads use ``freshness.py``.
         """
         if self._announced is not None and self._announced[0] <= applied:
             self._reached_at = self._announced[1]
@@ -164,8 +164,8 @@ class Follower:
         if self._announced is None:
             self._announced = (request.commit, core.now_ms)
         if request.previous_index < core.commit:
-            # A stale request, or a probe that went back too far. All logs match up to the commit
-            # index.
+            # The request is stale, or the leader's search for a matching entry went back too far.
+            # All logs match up to the commit index.
             core.send_after_sync(
                 source, AppendResponse(core.term, accepted=True, matched_index=core.commit)
             )

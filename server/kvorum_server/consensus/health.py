@@ -56,11 +56,7 @@ class ReplicaHealth:
         )
 
     def with_state(self) -> set[ReplicaId]:
-        """Return the ids of the replicas that have not lost their state, possibly including the
-        leader.
-
-        A follower is included only after it has reported an intact state in a heartbeat response.
-        """
+        """Return the replicas whose state is known to be intact, possibly including the leader."""
         reported = {
             replica for replica, progress in self._followers.items() if progress.rebuilding is False
         }
@@ -84,8 +80,7 @@ class ReplicaHealth:
 
     def _keeps_up(self, progress: Progress) -> bool:
         """Return whether a follower is at most slightly behind the commit index. While the leader
-        is still probing for the end of the follower's matching log, return True unless too many
-        probes went unanswered.
+        is still probing, return True unless too many probes went unanswered.
         """
         if progress.state is ProgressState.PROBE:
             return progress.lost_probes < LOST_PROBES_MAX

@@ -1,7 +1,7 @@
 """The leader role: replication, commit, read confirmation and leader transfer.
 
 A Leader object lives for one term, as does its per-follower state. Responses of older terms never
-reach it. ``reads.py`` describes read rounds, and ``progress.py`` describes probes.
+reach the object. ``reads.py`` describes read rounds, and ``progress.py`` describes probes.
 """
 
 from collections.abc import Iterator
@@ -115,11 +115,7 @@ class Leader:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether this leader may have work at the next tick, apart from periodic heartbeats.
-
-        That work is transferring leadership, running a read round, or sending the commit index to a
-        follower.
-        """
+        """Whether this leader may have work at the next tick, apart from periodic heartbeats."""
         core = self.core
         if self.transferee is not None or core.rebuilding or self._not_contacted:
             return True
@@ -260,7 +256,6 @@ class Leader:
             self.snapshot_failed(replica)
 
     def all_applied(self) -> None:
-        """Continue a pending leadership transfer, now that all entries are applied."""
         if self.transferee is not None:
             self._hand_over(self.followers[self.transferee])
 
@@ -275,9 +270,7 @@ class Leader:
     # --- Output ---
 
     def has_work(self) -> bool:
-        """Return whether the leader has anything to send now: log entries, a newer commit index, or
-        a read round for queued reads.
-        """
+        """Return whether :meth:`flush` has anything to send."""
         if self._may_serve_reads() and self.core.reads.can_start():
             return True
         if next(self._commit_notifications_due(), None) is not None:
@@ -349,9 +342,6 @@ class Leader:
         self._replication_due = True
 
     def _can_send(self, progress: Progress) -> bool:
-        """Return whether an append request can be sent to the follower. There must be new entries,
-        or its log position must need probing. The limit on requests in flight must also allow it.
-        """
         if self.withholds_from(progress):
             return False
         has_new_entries = progress.next_index <= self._last_sendable_index(progress)
@@ -365,14 +355,11 @@ class Leader:
         return progress.disk_full and self.health.quorum_has_space()
 
     def _last_sendable_index(self, progress: Progress) -> int:
-        """Return the highest log index that the leader may send to a follower: the end of the log
-        for a voter, and the commit index for a learner.
-        """
         core = self.core
         # Suppose that an uncommitted entry reached only a learner, and the leader then crashed. The
         # learner would reject every candidate, because its log is ahead of theirs. That blocks the
-        # election if the learner was promoted and its vote is needed. It would not campaign either
-        # if it has not yet received the entry that promotes it.
+        # election if the learner was promoted and its vote is needed. The learner would not
+        # campaign either if it has not yet received the entry that promotes it.
         return core.commit if progress.is_learner else core.log.last_index
 
     def _replicate(
@@ -496,7 +483,7 @@ class Leader:
         progress.watched = response.watched
         progress.rebuilding = response.rebuilding
         if progress.state is ProgressState.PROBE:
-            # Resend the request that searches for the end of the follower's matching log.
+            # Resend the probe.
             if progress.probing:
                 progress.lost_probes += 1
             progress.probing = False
@@ -537,11 +524,7 @@ class Leader:
         self.core.send(follower, response)
 
     def _start_freshness_round(self) -> None:
-        """Start a read round without reads, to bound the replicas' staleness.
-
-        Do nothing if this leader may not serve reads yet, if a round is in flight, or if no
-        follower has responded since the last completed round started.
-        """
+        """Start a read round without reads, to bound the replicas' staleness."""
         if self._may_serve_reads() and self.core.reads.round is NO_ROUND:
             followers = self.followers.values()
             # `sent_at` is the follower's clock in its latest response. A completed round copies it
@@ -585,13 +568,10 @@ class Leader:
             self._not_contacted.clear()
             for follower, request in requests.items():
                 self._send_read_index(follower, request, core.reads.index)
-            # Save a timestamp to send to each follower in later heartbeats. The follower uses it
-            # to bound the staleness of its data.
-            #
             # This replica was still the leader when the round started, so `reads.index` covers
-            # every entry committed by then. `round_started_at` is a timestamp that the follower
+            # every entry committed by then. `round_started_at` is a timestamp that a follower
             # sent before that moment. Once the follower has applied `reads.index`, its data is
-            # therefore up to date as of that timestamp.
+            # therefore up to date as of that timestamp, which later heartbeats echo.
             self._confirmed_index = core.reads.index
             core.freshness.confirm(
                 core.reads.index, self._round_started_at, core.applied_index, core.log_time
@@ -626,8 +606,8 @@ class Leader:
             core.step_down()
 
     def _may_serve_reads(self) -> bool:
-        """Return whether this leader may serve linearizable reads. It must first commit an entry of
-        its own term, because its commit index may be stale until then.
+        """Return whether an entry of this term is committed. Until then, the commit index may be
+        stale.
         """
         return self.core.commit >= self.first_index
 

@@ -41,10 +41,7 @@ class _PendingWrite:
 
 
 class Log:
-    """A replica's in-memory log. It also tracks which entries have been written to disk, and which
-    of those have been synced.
-
-    Four indexes divide the log:
+    """A sequence of entries, divided by four indexes.
 
         start_index  the last entry that compaction has dropped from memory, initially 0
         durable      the last entry whose fsync has completed
@@ -139,7 +136,7 @@ class Log:
         return None
 
     def entries(self, first: int, last: int) -> list[Entry]:
-        """Return the entries from `first` to `last` inclusive. All must be in the log."""
+        """Return the entries from `first` to `last` inclusive."""
         assert first > self.start_index, "the entries are compacted"
         assert last <= self.last_index, "the log ends before these entries"
         return self._entries[first - self.start_index - 1 : last - self.start_index]
@@ -199,7 +196,7 @@ class Log:
         """Merge a leader's entries whose predecessor matches this log (Raft paper, figure 2).
 
         Existing entries are kept even if the message is stale. An entry with a different term is a
-        conflict and is removed with all later entries. Committed entries never conflict.
+        conflict and is removed with all later entries.
         """
         for position, entry in enumerate(entries):
             term = self.term_of(entry.index)
@@ -260,9 +257,7 @@ class Log:
     # --- Compaction and snapshots ---
 
     def cut(self, index: int) -> None:
-        """Compact the in-memory log by dropping the entries up to `index`, which must be durable.
-        Do nothing if they were already dropped.
-        """
+        """Drop the entries up to and including `index` from memory."""
         if index <= self.start_index:
             return
         assert index <= self.durable, "only durable entries can be compacted"

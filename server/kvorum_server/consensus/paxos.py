@@ -28,9 +28,9 @@ A Paxos term is ``round * REPLICAS_MAX + replica``. For example, 3000002 is roun
 
 
 class Paxos:
-    """Leader election by Multi-Paxos, the alternative to Raft's election.
+    """Implements ``Elections`` (``elections.py``) for Multi-Paxos.
 
-    This class implements ``Elections``. The code uses Raft's names for the Paxos concepts:
+    The code uses Raft's names for the Paxos concepts:
 
         Paxos                       this code
         ballot number               term

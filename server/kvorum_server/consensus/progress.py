@@ -32,9 +32,8 @@ class ProgressState(enum.Enum):
 class Progress:
     """The leader's record of one follower's replication progress in the current term.
 
-    ``matched`` is the index up to which the follower has confirmed, in this term, that its log is
-    durable and matches the leader's. It never decreases, even if messages are lost, duplicated or
-    reordered. ``next_index`` is always greater than ``matched``.
+    ``matched`` is the index up to which the follower has confirmed that its log is durable and
+    matches the leader's. It never decreases, even if messages are lost, duplicated or reordered.
     """
 
     next_index: int
@@ -50,9 +49,7 @@ class Progress:
     lost_probes: int = 0
     """The consecutive probes that the follower has ignored while it responded to heartbeats."""
     inflight: deque[int] = field(default_factory=deque)
-    """The last log index of each append request in flight to this follower, in ascending order.
-    Used only while ``state`` is ``ProgressState.REPLICATE``.
-    """
+    """The last log index of each pipelined append request in flight."""
     sent_commit: int = 0
     sent_at: int = 0
     """The time at which the follower sent its latest heartbeat response (ms, follower's clock)."""
@@ -66,7 +63,7 @@ class Progress:
     watched: bool = False
     """Whether clients watch the follower, which then gets new commit indexes without delay."""
     rebuilding: bool | None = None
-    """Whether the follower has lost its state; None if it has not reported in this term."""
+    """None until the follower's first heartbeat response."""
 
     def may_send(self, inflight_max: int) -> bool:
         match self.state:

@@ -104,7 +104,6 @@ class ReadRounds:
         return served
 
     def reject_all(self) -> list[ReadReady]:
-        """Reject all queued and in-flight reads, because leadership was lost."""
         rejected = [ReadReady(token, None) for token in self._in_flight + self._waiting]
         self._end()
         self._waiting = []

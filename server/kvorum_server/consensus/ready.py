@@ -78,8 +78,8 @@ class Ready:
     """Replicas that lack compacted entries. The caller sends those entries from its disk, or sends
     a snapshot.
 
-    A transfer is complete when the replica's ``matched`` reaches the snapshot's index. The caller
-    reports a transfer that times out with ``ConsensusCore.snapshot_failed``.
+    A transfer is complete when the replica's entry in ``Status.matched`` reaches the snapshot's
+    index. The caller reports a transfer that times out with ``ConsensusCore.snapshot_failed``.
     """
     transitions: list[RoleChange]
 

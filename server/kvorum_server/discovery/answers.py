@@ -83,8 +83,7 @@ class DnsResponder:
         self._zones = {zone: Records(zone, self._seen) for zone in map(dns.name.from_text, zones)}
 
     def answer(self, query: bytes, view: ZoneView | None, *, over_tcp: bool = False) -> bytes:
-        """Return the encoded response to the DNS `query`. `view` holds the cluster's members and
-        leader, or is None if they are unknown.
+        """Return the response to `query`. `view` is None if the node has no reliable view.
 
         A UDP response is limited to UDP_BYTES_MAX and to the size that the client advertises; the
         client must use TCP for more. Raise MalformedQuery for an invalid query.

@@ -21,8 +21,8 @@ from kvorum_server.transport.rejections import Limit, Rejections
 
 ZONE = Config().dns_zone
 FORMER_ZONE = "kvorum.test"
-"""The default zone up to release 0.2.0, which the resolver Unbound blocks. It is still served for
-old clients, unless another zone is configured.
+"""The default zone up to release 0.2.0, which the resolver Unbound blocks. This zone is still
+served for old clients, unless another zone is configured.
 """
 SILENCE_SECONDS_MAX = 5.0
 LENGTH_BYTES = 2
@@ -55,7 +55,7 @@ class NameServer:
         self.counts = counts or Counts()
 
     async def start(self) -> None:
-        """Start serving if ``dns_listen`` is set. Raise PortInUse if it cannot be bound."""
+        """Start serving if ``dns_listen`` is set. Raise PortInUse if binding fails."""
         if not self._config.dns_listen:
             return
         host, port = split_address(self._config.dns_listen)
@@ -105,7 +105,7 @@ class NameServer:
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))
 
     def _or_none(self, answer: Callable[[], bytes]) -> bytes | None:
-        """Return ``answer()``, or None if it raises. Tests allow only MalformedQuery."""
+        """Return ``answer()``, or None if it raises. Any error but MalformedQuery is a bug."""
         try:
             response = answer()
         except Exception:  # noqa: BLE001 - untrusted input must not stop the node

@@ -31,10 +31,9 @@ class RateDecision(enum.Enum):
 
 
 class RateLimit:
-    """Limits the DNS queries per second, both in total and per source network.
+    """Counts queries in fixed one-second windows.
 
-    The counts are reset at the start of each second, so a burst that spans a reset can reach twice
-    the limit. The ``now`` arguments are monotonic time in seconds.
+    A burst that spans two windows can reach twice the limit. ``now`` is monotonic time in seconds.
 
     >>> limit = RateLimit(total_max=100, network_max=1)
     >>> [limit.admit("10.0.0.1", 7.0 + step).name for step in (0.0, 0.1, 0.2, 1.0)]
@@ -47,7 +46,7 @@ class RateLimit:
         self._second = -1
         self._total = 0
         # A network gets an entry only when one of its queries is answered, so there are at most
-        # `total_max` entries. Counting in fixed one-second windows needs no other memory.
+        # `total_max` entries.
         self._networks: Counter[str] = Counter()
 
     def admit(self, source: str, now: float) -> RateDecision:

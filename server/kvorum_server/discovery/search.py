@@ -99,7 +99,7 @@ async def _discover(config: Config, dialler: NodeDialler) -> Found:
 def join_or_bootstrap(
     config: Config, addresses: Mapping[str, str], members: Sequence[str]
 ) -> Found:
-    """Return the `members` to join through, or else the initial nodes of a new cluster.
+    """Choose to join through `members` if there are any, and otherwise to bootstrap.
 
     `addresses` has the nodes in the SRV records, by name, and `members` the addresses of those that
     belong to a cluster. A new cluster needs exactly ``config.discovery_nodes`` nodes, including

@@ -150,7 +150,7 @@ class EtcdApi:
             self._gateway.streams.end_requiring_leader(self._streams)
 
     def _context(self, name: str, exchange: Exchange, backend: Backend) -> Context:
-        """Return the context of a call. Raise EtcdError if it requires a leader that is missing."""
+        """Raise EtcdError if the call requires a leader and this node has none."""
         context = Context(exchange, backend, self.keyspace())
         leader = self._leader
         if not backend.remote.requires_leader or leader is None or leader.has_leader:
@@ -187,7 +187,7 @@ class EtcdApi:
             call.call.finish(failure.status, failure.message)
 
     async def _serve_stepped(self, name: str, backend: Backend, call: TaskCall) -> None:
-        """Like :meth:`_serve_in_task`, for a call that runs in a ``Stepper`` and so has no task."""
+        """Like :meth:`_serve_in_task`, but without a task (``transport/http2/stepper.py``)."""
         method = self.methods[name]
         try:
             context = self._context(name, call, backend)

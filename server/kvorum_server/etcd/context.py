@@ -71,7 +71,7 @@ class Exchange(Protocol):
 
 
 class Context:
-    """One call of etcd's API. Unless `has_deadline`, its requests ignore the client's deadline."""
+    """Sends a call's requests to the cluster, within the client's deadline if `has_deadline`."""
 
     def __init__(
         self, exchange: Exchange, backend: Backend, keyspace: Keyspace, has_deadline: bool = True
@@ -84,10 +84,11 @@ class Context:
 
     @property
     def client(self) -> NodeClient:
-        """The user's client, for administration.
+        """The user's embedded client, for administration.
 
         A method that ``is_stepped`` must not use this client. Such a method runs outside
-        ``Backend.embedded``, which keeps the client open and sets the origin of its requests.
+        ``Backend.embedded``, which keeps the client open and attributes its requests to the
+        caller's address.
         """
         return self.backend.client()
 
@@ -115,8 +116,8 @@ class Context:
         """Run `query` in `group`, by default the partition of etcd's keys."""
         group = self.keyspace.group if group is None else group
         result = await self.backend.query(group, query, self.timeout(), LONG_TIMEOUT_SECONDS)
-        # `LocalRequests` leaves `any_replica` set if the local follower has served the query. In
-        # that case there is no new response from the leader.
+        # gateway/local_requests.py leaves `any_replica` set if the local follower has served the
+        # query. In that case there is no new response from the leader.
         if not query.any_replica:
             await self._observe_leader()
         return result

@@ -1,8 +1,8 @@
 """Maps the keys of etcd clients to the keys that kvorum stores.
 
 All these keys must be in one partition, because each partition has its own revisions, leases and
-watches. A cluster with several partitions therefore needs the option ``--etcd-tag NAME``. It adds
-the prefix ``{NAME}`` to every key, and kvorum stores all keys with that prefix in one partition.
+watches. A cluster with several partitions therefore needs the option ``--etcd-tag NAME``, which
+adds the prefix ``{NAME}`` to every key.
 """
 
 from typing import Final
@@ -139,7 +139,7 @@ class Keyspace:
 
     @property
     def may_be_sweeping(self) -> bool:
-        """Whether a large delete may be in progress. A node without a replica cannot know."""
+        """True also on a node without a replica, which cannot rule out a sweep."""
         replica = self._manager.replicas.get(self.group)
         return replica is None or bool(replica.machine.unfinished)
 
