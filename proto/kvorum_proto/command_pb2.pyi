@@ -1178,10 +1178,12 @@ class LeasesQuery(_message.Message):
     def __init__(self, owner: _Optional[int] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class Validate(_message.Message):
-    __slots__ = ("part",)
+    __slots__ = ("part", "revision")
     PART_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     part: TransactionPart
-    def __init__(self, part: _Optional[_Union[TransactionPart, _Mapping]] = ...) -> None: ...
+    revision: int
+    def __init__(self, part: _Optional[_Union[TransactionPart, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Reserve(_message.Message):
     __slots__ = ("ticket", "part", "hold_ms", "activate", "is_renewal")

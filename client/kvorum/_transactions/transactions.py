@@ -722,6 +722,8 @@ class Transaction:
         for group, part in parts.items():
             query = Query()
             query.validate.part.CopyFrom(part)
+            if len(parts) > 1:  # the groups validate at different moments
+                query.validate.revision = self._parts.revision_of(group)
             route = self._caller.dispatcher.route(group)
             calls.append(self._caller.start_query(route, query, VALIDATED, seconds))
         await self._caller.finish_all(calls)

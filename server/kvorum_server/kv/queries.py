@@ -36,6 +36,7 @@ from kvorum_server.kv.sessions.lease_state import LeaseState
 from kvorum_server.kv.timeline_queries import TimelineQueries
 from kvorum_server.kv.transactions.footprint import footprint_of_range
 from kvorum_server.kv.transactions.transaction import LISTED_MAX, Transactions
+from kvorum_server.kv.transactions.transient_keys import TransientKeySearch, may_have_transient_keys
 from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.history import History, current_rows
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
@@ -191,9 +192,12 @@ class Queries:
             )
         return result
 
-    def _validate(self, query: Validate) -> Result:
+    def _validate(self, query: Validate) -> Result | RunningScan:
         """Check that the reads of a read-only transaction form a consistent snapshot."""
         self._transactions.intents.validate(query.part, Budget(self._config))
+        if may_have_transient_keys(query, self._versions):
+            search = TransientKeySearch(query, self._versions, self._engine)
+            return search.advance() or search
         result = Result()
         result.done.SetInParent()
         return result

@@ -36,7 +36,7 @@ class Intents:
             locks.check_read(read.key)
             version = versions.head(read.key)
             if (0 if version is None else mod_revision(version)) != read.mod_revision:
-                raise _conflict("a key")
+                raise conflict("a key")
         for scan in part.scans:
             locks.check_read_range(scan.key, scan.range_end)
             count = 0
@@ -51,9 +51,9 @@ class Intents:
                 budget.keys_left -= 1
                 count += 1
                 if mod_revision(version) > scan.revision:
-                    raise _conflict("a range")
+                    raise conflict("a range")
             if count != scan.count:  # for example, a key was deleted
-                raise _conflict("a range")
+                raise conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> TransactionPart:
         """Return the intents of `part`, with increments converted to puts. Raise Rejection for a
@@ -209,7 +209,7 @@ class Intents:
                 self._versions.put(put.key + suffix, put.value)
 
 
-def _conflict(what: str) -> Rejection:
+def conflict(what: str) -> Rejection:
     return Rejection(
         ErrorCode.CONFLICT,
         f"{what} that the transaction has read was changed by another write; retry the transaction",
