@@ -88,6 +88,7 @@ class Queries:
 
     def set_limits(self, config: Config) -> None:
         self._config = config
+        self._timeline.set_limits(config)
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
         """Return the result of `query`, or a RunningScan if its range needs several steps. May

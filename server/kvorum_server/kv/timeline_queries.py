@@ -62,6 +62,9 @@ class TimelineQueries:
         self._prefix = table_prefix(versions.space, Table.EVENT)
         self._end = table_end(versions.space, Table.EVENT)
 
+    def set_limits(self, config: Config) -> None:
+        self._config = config
+
     def history(self, query: HistoryQuery, log_time: int) -> Result:
         """Return one page of changes, newest first. A page reads about ``scan_slice_rows`` rows."""
         if len(query.cursor) not in (0, CURSOR.size):

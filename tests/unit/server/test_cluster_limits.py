@@ -80,6 +80,14 @@ def test_ranges_and_sessions_use_the_raised_limits(adopt):
     assert harness.do(wire.Submission(session_open={})).session_open.window == 2
 
 
+def test_history_pages_use_the_raised_limits(adopt):
+    harness = partition(scan_page_keys_max=1)
+    for value in (b"1", b"2", b"3"):
+        harness.put(b"key", value)
+    adopt(harness, scan_page_keys_max=2)
+    assert len(harness.read(wire.Query(history={"key": b"key"})).history.changes) == 2
+
+
 def test_page_of_lease_keys_is_limited_in_bytes(adopt):
     harness = partition(scan_page_keys_max=1, scan_page_bytes_max=2500)
     keys = [bytes([letter]) * 1000 for letter in b"abc"]
