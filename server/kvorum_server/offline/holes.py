@@ -7,7 +7,7 @@ range, because the corrupt block may hold newer versions of them or their deleti
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from kvorum_server.storage.engine import RowSource
+from kvorum_server.storage.engine import SPACE_BYTES, RowSource, space_prefix
 from kvorum_server.storage.errors import EngineDamage
 
 SEARCH_BYTES_MAX = 256
@@ -21,6 +21,14 @@ class Hole(NamedTuple):
 
     start: bytes
     end: bytes
+
+
+def moved(hole: Hole, old_space: int, space: int) -> Hole:
+    """Return the range of `space` that corresponds to `hole` in `old_space`."""
+    start = space_prefix(space) + hole.start[SPACE_BYTES:]
+    if hole.end >= space_prefix(old_space + 1):
+        return Hole(start, space_prefix(space + 1))
+    return Hole(start, space_prefix(space) + hole.end[SPACE_BYTES:])
 
 
 def readable_rows(

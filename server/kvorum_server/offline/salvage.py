@@ -21,7 +21,8 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.cluster_limits import LIMITS_ROW
 from kvorum_server.config import Config
 from kvorum_server.offline import ToolError
-from kvorum_server.offline.holes import Hole, readable_rows
+from kvorum_server.offline.holes import Hole, moved, readable_rows
+from kvorum_server.offline.key_rebuild import rebuild_keys
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
 from kvorum_server.offline.partial_state import PartialState, Row, touches
 from kvorum_server.offline.replay import rows_at
@@ -385,17 +386,19 @@ class Salvage:
         base, *peers = self._rows_at(latest, copies)
         merge = _Merge(base, peers)
         store_rows(self.engine, space, merge.rows())
-        holes = [_moved(hole, base.space, space) for hole in merge.holes]
+        holes = [moved(hole, base.space, space) for hole in merge.holes]
         if group == CATALOG_GROUP:
             if holes:
                 raise ToolError(f"part of the cluster's members and users is unreadable; {REMEDY}")
             return latest.meta, True
+        if touches(holes, space, Table.META):
+            self._complete_meta(group, base, space)
+        stored = [(copy.engine, copy.replica.space) for copy in copies]
+        holes = rebuild_keys(self.engine, space, holes, stored)
         # A table that differs between replicas may be inconsistent if it mixes two copies.
         is_mixed = any(touches(merge.base_holes, base.space, table) for table in _UNEVEN_TABLES)
         if not holes and not is_mixed:
             return latest.meta, True
-        if touches(holes, space, Table.META):
-            self._complete_meta(group, base, space)
         self._complete_values([base, *peers], copies, space, holes)
         if is_in_log(latest.meta, newest):
             self._replay_rest(space, newest, copies)
@@ -530,12 +533,5 @@ class _Merge:
         for peer, peer_space in self._peers:
             remaining: list[Hole] = []
             for hole in self.holes:
-                yield from readable_rows(peer, *_moved(hole, space, peer_space), remaining)
-            self.holes = [_moved(hole, peer_space, space) for hole in remaining]
-
-
-def _moved(hole: Hole, old_space: int, space: int) -> Hole:
-    start = space_prefix(space) + hole.start[SPACE_BYTES:]
-    if hole.end >= space_prefix(old_space + 1):
-        return Hole(start, space_prefix(space + 1))
-    return Hole(start, space_prefix(space) + hole.end[SPACE_BYTES:])
+                yield from readable_rows(peer, *moved(hole, space, peer_space), remaining)
+            self.holes = [moved(hole, peer_space, space) for hole in remaining]

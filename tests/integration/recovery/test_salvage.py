@@ -462,6 +462,19 @@ def test_salvage_copies_large_values_from_a_donor_that_cannot_replay_the_log(sin
     assert (losses, list(rows)) == ([], KEYS)
 
 
+def test_salvage_updates_the_keys_of_a_lagging_donor_from_the_history(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    shutil.copytree(data, donor)
+    log_entry(data, Submission(delete={"key": KEYS[101].encode()}))
+    for key in (KEYS[99], KEYS[300], "last"):
+        log_entry(data, Submission(put=Put(key=key.encode())))
+    apply_log(data, "unapplied")
+    intact = salvaged_values(data, KEYS)
+    flip(donor, KEYS[300])  # so that the donor cannot replay the log
+    flip(data, KEYS[100])
+    assert salvaged_values(data, KEYS, [donor]) == intact
+
+
 def test_salvage_advances_a_donor_through_its_own_log_and_then_a_newer_one(single, tmp_path):
     data, donor = single.nodes[0].data, tmp_path / "donor"
     log_entry(data, Submission(put=Put(key=b"first")))
