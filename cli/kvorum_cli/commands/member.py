@@ -47,7 +47,9 @@ wait_option = click.option(
     "--wait/--no-wait", default=True, help="Wait until the groups have changed. [--wait]"
 )
 start_option = click.option(
-    "--wait/--no-wait", default=False, help="Wait until the node has joined. [--no-wait]"
+    "--wait/--no-wait",
+    default=False,
+    help="Wait until the node has joined and the groups have changed. [--no-wait]",
 )
 
 
