@@ -100,12 +100,14 @@ def combined(earlier: Write | None, later: Write) -> Write:
         # The bounds of the first sum, shifted by the second increment, also bound the second sum.
         minima = [later.minimum, _moved(earlier.minimum, later.by)]
         maxima = [later.maximum, _moved(earlier.maximum, later.by)]
-        return replace(
-            earlier,
-            by=by,
-            minimum=max((bound for bound in minima if bound is not None), default=None),
-            maximum=min((bound for bound in maxima if bound is not None), default=None),
-        )
+        minimum = max((max(low, INT64_MIN) for low in minima if low is not None), default=None)
+        maximum = min((min(high, INT64_MAX) for high in maxima if high is not None), default=None)
+        if minimum is not None and maximum is not None and minimum > maximum:
+            raise OutOfBounds(
+                f"cannot increment {later.key!r} by {earlier.by} and then by {later.by}: one of "
+                "the sums would exceed its bounds"
+            )
+        return replace(earlier, by=by, minimum=minimum, maximum=maximum)
     if isinstance(earlier, Put):
         return replace(earlier, value=sum_of(as_bytes(earlier.value, "value"), later))
     return Put(later.key, sum_of(None, later), ttl=_first_ttl(later))
@@ -116,7 +118,7 @@ def _first_ttl(write: Write) -> Duration | None:
 
 
 def _moved(bound: int | None, by: int) -> int | None:
-    return None if bound is None else as_int64(bound + by, "a bound of the sum")
+    return None if bound is None else bound + by
 
 
 def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:

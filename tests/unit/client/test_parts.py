@@ -57,6 +57,17 @@ def test_writes_to_one_key_are_combined() -> None:
         combined(Put(b"n", b"x"), Increment(b"n", 3))
 
 
+def test_increments_whose_bounds_exclude_each_other_are_out_of_bounds() -> None:
+    with pytest.raises(OutOfBounds):
+        combined(Increment(b"n", -1, 0, 10), Increment(b"n", -11, 0, 10))
+
+
+@pytest.mark.parametrize("by", [-1, 1])
+def test_increments_with_the_widest_bounds_are_combined(by: int) -> None:
+    step = Increment(b"n", by, -HALF, HALF - 1)
+    assert written_item(b"n", combined(step, step), None) == Item(b"n", b"%d" % (2 * by), 0, 0, 0)
+
+
 @pytest.mark.parametrize("value", range(-3, 12))
 def test_combined_increments_keep_bounds_of_both(value: int) -> None:
     first, second = Increment(b"n", -2, 0, 8), Increment(b"n", 3, 2, 9)
