@@ -304,7 +304,7 @@ class Transaction:
             reverse: Iterate in descending key order.
 
         Returns:
-            An iterator over the items.
+            An iterator over the items, which raises `InvalidRequest` after the transaction ends.
 
         Raises:
             Conflict: The transaction's snapshot has been compacted.
@@ -325,13 +325,18 @@ class Transaction:
         query.range.reverse = reverse
         query.range.limit = min(limit, PAGE_ITEMS) or PAGE_ITEMS
 
+        def checked(item: Item) -> Item:
+            self._check_open()  # the commit validates only the items that precede it
+            return item
+
         async def pages() -> AsyncIterator[Iterable[Item]]:
             table = await self._caller.table("scan", self._timeout)
             groups = table.groups_of_range(key, range_end)
             scanned = Scanned(key, range_end, groups, reverse=reverse)
             found = _scan.items(self._read_page, groups, query, 0)
             async for page in self._parts.scan(found.pages, scanned, table, limit):
-                yield page
+                yield map(checked, page)
+            self._check_open()
 
         return _scan.Paged(pages())
 
@@ -435,7 +440,8 @@ class Transaction:
         """Add to a decimal integer when the transaction commits.
 
         This does not read the key, so concurrent increments do not invalidate each other. The
-        errors below are usually raised at the end of the block; nothing is written then.
+        errors below are usually raised at the end of the block; nothing is written then. A later
+        `put` or `delete` of the key replaces the increment, whose bounds are then not checked.
 
         Args:
             key: The key. An absent key counts as 0.
@@ -544,6 +550,11 @@ class Transaction:
 
     async def __aenter__(self) -> Self:
         self._check_open()
+        if self._is_entered:  # each exit would commit the writes
+            raise InvalidRequest(
+                "the transaction has already been entered by a 'with' block or by "
+                "run_transaction(), which will commit it; remove the inner block"
+            )
         self._is_entered = True
         if self._warning is not None:
             self._warning.detach()

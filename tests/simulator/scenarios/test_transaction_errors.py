@@ -1,10 +1,10 @@
-"""Tests of exceptions that a transaction's function raises after stale reads."""
+"""Tests of the exceptions of transactions, after stale reads or incorrect use."""
 
 import asyncio
 
 import pytest
 
-from kvorum import Conflict, DeadlineExceeded, OutOfBounds
+from kvorum import Conflict, DeadlineExceeded, InvalidRequest, OutOfBounds
 from tests.simulator.scenarios.contention import KEYS, write_until
 from tests.simulator.scenarios.process_cluster import run_client
 
@@ -96,5 +96,32 @@ def test_conflict_of_a_block_names_run_transaction():
 
         with pytest.raises(Conflict, match="run_transaction"):
             await block()
+
+    run_client(program)
+
+
+def test_transaction_that_is_entered_twice_writes_nothing():
+    async def program(kv):
+        async def deposit(t):
+            async with t:
+                t.increment("balance")
+
+        with pytest.raises(InvalidRequest, match="already"):
+            await kv.run_transaction(deposit)
+        assert await kv.get("balance") is None
+
+    run_client(program)
+
+
+@pytest.mark.parametrize("consumed", range(3))
+def test_scan_that_outlives_its_transaction_fails(consumed):
+    async def program(kv):
+        await kv.put_many({"{a}1": "", "{a}2": ""})
+        async with kv.transaction() as t:
+            items = t.scan(prefix="{a}")
+            for _ in range(consumed):
+                await anext(items)
+        with pytest.raises(InvalidRequest, match="ended"):
+            await anext(items)
 
     run_client(program)
