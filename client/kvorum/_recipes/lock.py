@@ -670,7 +670,7 @@ class Lock:
             return None
         (hold,) = holds
         is_later = hold.contender.token > block.contender.token
-        return hold if is_later and hold.owner.has_ended() else None
+        return hold if is_later and hold.owner.has_left_pool() else None
 
     async def _exit_after_loss(self, candidates: list[Hold]) -> KvorumError:
         """Count an exit that may be a lost block's as an unmatched release, and return the loss."""

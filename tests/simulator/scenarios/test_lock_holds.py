@@ -274,3 +274,21 @@ def test_waiters_behind_an_unreleased_loss_proceed_in_order():
         assert order == sorted(order)
 
     run_client(program, partitions=1)
+
+
+def test_block_that_fails_to_acquire_again_keeps_the_lock_of_an_ended_task():
+    async def program(kv):
+        lock = kv.lock("job")
+
+        async def block():
+            async with lock:
+                await lock.release()
+                await unrelated(lock.acquire())  # like another task's `wait_for` in Python 3.11
+                assert not await lock.acquire(timeout=1)
+
+        with pytest.raises(InvalidRequest, match="not held"):
+            await block()
+        assert await lock.locked()
+        await lock.release()
+
+    run_client(program, partitions=1)
