@@ -116,19 +116,31 @@ static int must_fail(const char *call, const char *path) {
     return 1;
 }
 
-ssize_t pread(int descriptor, void *buffer, size_t size, off_t offset) {
+/* An offset of -1 stands for the position of the file. */
+static int has_bad_sector(int descriptor, size_t size, off_t offset) {
     const char *rule = getenv("DISK_BAD_SECTOR");
     struct stat status;
     unsigned long inode;
     long bad;
-    if (rule && sscanf(rule, "%lu %ld", &inode, &bad) == 2 && fstat(descriptor, &status) == 0 &&
-        status.st_ino == inode && offset <= bad && bad < offset + (long)size) {
-        errno = EIO;
-        return -1;
-    }
+    if (!rule || sscanf(rule, "%lu %ld", &inode, &bad) != 2) return 0;
+    if (fstat(descriptor, &status) != 0 || !S_ISREG(status.st_mode) || status.st_ino != inode)
+        return 0;
+    if (offset < 0) offset = lseek(descriptor, 0, SEEK_CUR);
+    if (bad < offset || offset + (long)size <= bad) return 0;
+    errno = EIO;
+    return 1;
+}
+
+ssize_t pread(int descriptor, void *buffer, size_t size, off_t offset) {
+    if (has_bad_sector(descriptor, size, offset)) return -1;
     return syscall(SYS_pread64, descriptor, buffer, size, offset);
 }
 ALIAS(pread64, pread);
+
+ssize_t read(int descriptor, void *buffer, size_t size) {
+    if (has_bad_sector(descriptor, size, -1)) return -1;
+    return syscall(SYS_read, descriptor, buffer, size);
+}
 
 /* --- Contents of files --- */
 

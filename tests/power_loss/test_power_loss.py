@@ -1,4 +1,4 @@
-"""A few images of each scenario, controls that must fail, and an unreadable sector."""
+"""A few images of each scenario, controls that must fail, and unreadable sectors."""
 
 import random
 import signal
@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from kvorum._archive.lookup import time_text
+from tests.integration.support.archive import Site
 from tests.kit import programs
-from tests.kit.cluster import eventually
+from tests.kit.cluster import eventually, run_program, running_cluster
+from tests.kit.fork_server import KVORUM
 from tests.power_loss import scenarios
 from tests.power_loss.images import Data, Names
 from tests.power_loss.nodes import Nodes, last_line, listening
@@ -96,3 +99,24 @@ async def test_node_with_an_unreadable_sector_is_repaired_from_its_peers(tmp_pat
         async with cluster.client() as kv:
             await check_keys(kv, dict.fromkeys(WRITERS, b"30"))
         assert node.running
+
+
+async def test_archive_with_an_unreadable_sector_uses_its_other_objects(tmp_path: Path):
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        site = Site(kv, tmp_path / "archive")
+        follower = await site.follower()
+        await site.write(follower, "first")
+        await follower.renew_base()
+        moment = time_text(await site.write(follower, "wanted"))
+        revert = ("revert", "k", f"--from-backup={site.root}", f"--to={moment}", "--yes")
+        for folder in ("bases", "segments"):
+            await site.write(follower, "wrong")
+            path = site.files(folder)[-1]
+            variables = {
+                "DISK_BAD_SECTOR": f"{path.stat().st_ino} 50",
+                "KVORUM_ENDPOINTS": cluster.endpoints,
+            }
+            result = run_program(KVORUM, *revert, **variables)
+            assert (await kv.get("k")).value == b"wanted", result.stderr
+            result = run_program(KVORUM, "backup", "inspect", str(site.root), **variables)
+            assert f"{path.name} is unreadable" in result.stderr

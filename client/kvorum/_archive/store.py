@@ -1,12 +1,13 @@
 """The storage of an archive, and its implementation for a directory."""
 
 import errno
+import io
 import os
 import shutil
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, Protocol
+from typing import Any, BinaryIO, Protocol
 
 from kvorum._archive.errors import ArchiveError, ArchiveIOError
 from kvorum_proto.durability import make_durably, sync_directory
@@ -17,6 +18,9 @@ EXCLUSIVE_BYTES_MAX = 4 << 20
 
 A larger object needs a unique name, because a multipart upload to S3 is not conditional.
 """
+
+_CORRUPTION_ERRORS = ("EIO", "EBADMSG", "EUCLEAN")
+"""The read errors of a bad sector or a corrupt file. Not every platform has all of them."""
 
 
 class StoreFailed(ArchiveIOError):
@@ -66,6 +70,20 @@ class Store(Protocol):
         ...
 
 
+class _ObjectFile(io.FileIO):
+    """Translates read errors, so that they cannot be mistaken for those of a temporary file."""
+
+    def readinto(self, buffer: Any) -> int:
+        try:
+            return super().readinto(buffer)
+        except OSError as error:
+            is_corrupt = errno.errorcode.get(error.errno or 0) in _CORRUPTION_ERRORS
+            # A disconnected disk reports EIO too, but its objects are not damaged.
+            if is_corrupt and os.path.exists(self.name):
+                raise Damaged(f"{self.name} is unreadable: {error.strerror}") from None
+            raise StoreFailed(str(self.name), error.strerror or error) from None
+
+
 class DirectoryStore:
     """A `Store` on a file system with hard links. Unlike a rename, a link never overwrites."""
 
@@ -95,7 +113,7 @@ class DirectoryStore:
     def open(self, name: str) -> BinaryIO:
         with self._errors():
             try:
-                return (self._root / name).open("rb")
+                return io.BufferedReader(_ObjectFile(self._root / name))
             except FileNotFoundError:
                 self._root.stat()  # as in `exists`
                 raise Damaged(f"{self.location}/{name} is missing") from None
