@@ -75,11 +75,15 @@ class Job:
             LeaseLost: The job has been lost.
             InvalidRequest: A transaction has already finished the job.
         """
+        fence = self._fence()
+        if self.lost.is_set():
+            raise self._guard.failure()
+        return fence
+
+    def _fence(self) -> Fence:
         taken = self._require_taken()
         if taken.completion.is_committed:
             raise InvalidRequest("a transaction has finished this job; write in that transaction")
-        if self.lost.is_set():
-            raise self._guard.failure()
         return taken.contender.fence(self._deliveries.keys.held + taken.job, taken.token)
 
     @property
@@ -110,7 +114,9 @@ class Job:
 
     def _completion(self, caller: Caller) -> tuple[Fence, Completion]:
         self._deliveries.check_client(caller)
-        return self.fence, self._require_taken().completion
+        # Leave a loss to the commit. An error here would skip the `finish` calls for the other jobs
+        # of a batch, which would then be deleted if the application caught that error.
+        return self._fence(), self._require_taken().completion
 
     async def __aenter__(self) -> Self:
         with self._reentry:

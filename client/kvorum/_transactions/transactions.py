@@ -90,6 +90,7 @@ from kvorum._transactions.round import send_last_message, send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum._types import Bytes, Duration, Item, ScanResult
 from kvorum_proto.command_pb2 import (
+    LIMIT_EXCEEDED,
     Query,
     TransactionId,
     TransactionPart,
@@ -507,7 +508,7 @@ class Transaction:
             job: A `Job` of the same client. Its block must enclose the commit.
 
         Raises:
-            LeaseLost: The job has been lost. Usually raised by the commit.
+            LeaseLost: The job has been lost. Raised by the commit.
 
         Example::
 
@@ -578,13 +579,13 @@ class Transaction:
             return
         try:
             await self._conclude()
-        except (UnknownOutcome, asyncio.CancelledError) as failure:
-            # The transaction may still commit, so it stays counted in `Completion.transactions`.
-            for completion in self._completions:
-                completion.failure = failure
-            raise
-        except KvorumError as failure:
-            self._return_jobs(failure)
+        except BaseException as failure:
+            if isinstance(failure, KvorumError) and not isinstance(failure, UnknownOutcome):
+                self._return_jobs(failure)
+            else:
+                # The transaction may still commit, so `Completion.transactions` keeps counting it.
+                for completion in self._completions:
+                    completion.failure = failure
             raise
         for completion in self._completions:
             completion.is_committed = True
@@ -775,8 +776,10 @@ def _needs_redelivery(error: BaseException) -> bool:
     # An `asyncio.timeout` inside the transaction has already replaced its `CancelledError`.
     if is_interrupt(error) or isinstance(error, TimeoutError):
         return True
-    if isinstance(error, LimitExceeded):  # a limit such as `transactions_max` depends on the load
-        return True
+    # A node names a rule if the request is too large. Its other limits, such as `transactions_max`,
+    # do not depend on the job.
+    if isinstance(error, LimitExceeded):
+        return error._code == LIMIT_EXCEEDED and not error._rule
     if isinstance(error, ExceptionGroup):
         return any(map(_needs_redelivery, error.exceptions))
     return isinstance(error, KvorumError) and not isinstance(error, _ABOUT_THE_DATA)

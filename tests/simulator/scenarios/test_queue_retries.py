@@ -460,16 +460,55 @@ def test_caught_time_limit_inside_the_finishing_transaction_returns_the_job():
     run_client(program, partitions=1)
 
 
-def test_caught_limit_of_the_cluster_returns_the_job():
-    async def program(kv):
+def test_caught_size_limit_deletes_the_job_but_a_capacity_limit_returns_it():
+    async def jobs_left(kv, key, value, **options):
         queue = kv.queue("q")
         await queue.put("job")
         async with queue.take() as job:
             with suppress(LimitExceeded):
                 async with kv.transaction() as t:
                     t.finish(job)
-                    t.put("k" * 100_000, "")
-        assert await states(queue) == [(b"job", "waiting", 1)]
+                    t.put(key, value, **options)
+        return await queue.size()
+
+    async def program(process):
+        async with process.client() as kv, kv.lease(ttl=60) as lease:
+            assert await jobs_left(kv, "k" * 100_000, "") == 0  # rejected by the node
+            assert await jobs_left(kv, "key", "v" * 3_000_000) == 0  # rejected by the client
+            await kv.put("first", "", lease=lease)
+            await kv.put("second", "", lease=lease)
+            assert await jobs_left(kv, "third", "", lease=lease) == 1
+
+    run_processes(program, config=replace(QUIET_CONFIG, lease_keys_max=2))
+
+
+def test_caught_type_error_of_the_commit_delays_the_job():
+    async def program(kv):
+        queue = kv.queue("q", retry_delay=1)
+        await queue.put("job")
+        async with queue.take() as job:
+            with suppress(TypeError):
+                async with kv.transaction() as t:
+                    t.finish(job)
+                    t.increment("stock", minimum=0.5)
+        assert await states(queue) == [(b"job", "delayed", 1)]
+
+    run_client(program, partitions=1)
+
+
+def test_caught_loss_of_one_job_returns_the_other_jobs_of_the_transaction():
+    async def program(kv):
+        queue = kv.queue("q", ttl=3, retry_delay=1)
+        await queue.put_many(["removed", "other"])
+        with pytest.raises(LeaseLost):
+            async with queue.take() as removed, queue.take() as other:
+                await queue.remove(removed.id)
+                await removed.lost.wait()
+                with pytest.raises(LeaseLost):
+                    async with kv.transaction() as t:
+                        t.finish(removed)
+                        t.finish(other)
+        assert await states(queue) == [(b"other", "delayed", 1)]
 
     run_client(program, partitions=1)
 
