@@ -11,7 +11,7 @@ from kvorum._archive.lookup import time_text
 from tests.integration.support.archive import Site
 from tests.kit import programs
 from tests.kit.cluster import eventually, run_program, running_cluster
-from tests.kit.fork_server import KVORUM
+from tests.kit.fork_server import KVORUM, SERVER
 from tests.power_loss import scenarios
 from tests.power_loss.images import Data, Names
 from tests.power_loss.nodes import Nodes, last_line, listening
@@ -120,3 +120,16 @@ async def test_archive_with_an_unreadable_sector_uses_its_other_objects(tmp_path
             assert (await kv.get("k")).value == b"wanted", result.stderr
             result = run_program(KVORUM, "backup", "inspect", str(site.root), **variables)
             assert f"{path.name} is unreadable" in result.stderr
+
+
+async def test_error_of_an_unreadable_log_names_the_file(tmp_path: Path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        node.kill()
+        path = min(node.data.glob("log/*.wal"))
+        node.variables["DISK_BAD_SECTOR"] = sector = f"{path.stat().st_ino} 50"
+        node.start()
+        assert node.wait() == 1
+        assert str(path) in last_line(node)
+        result = run_program(SERVER, "verify", f"--data={node.data}", DISK_BAD_SECTOR=sector)
+        assert str(path) in result.stderr

@@ -23,10 +23,11 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 class LocalFile:
-    __slots__ = ("_descriptor",)
+    __slots__ = ("_descriptor", "_path")
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, path: Path) -> None:
         self._descriptor = descriptor
+        self._path = path
 
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data` at `offset`, without syncing. Raise NoSpaceLeft on a full disk."""
@@ -42,7 +43,11 @@ class LocalFile:
     def read(self, offset: int, size: int) -> bytes:
         parts = []
         while size > 0:
-            part = os.pread(self._descriptor, size, offset)
+            try:
+                part = os.pread(self._descriptor, size, offset)
+            except OSError as error:
+                error.filename = str(self._path)
+                raise
             if not part:
                 break
             parts.append(part)
@@ -117,10 +122,11 @@ class FileDisk:
             os.close(descriptor)
             os.unlink(self._path_of(name))
             raise _translated(error) from error
-        return LocalFile(descriptor)
+        return LocalFile(descriptor, self._path_of(name))
 
     def open(self, name: str) -> LocalFile:
-        return LocalFile(os.open(self._path_of(name), os.O_RDWR | os.O_CLOEXEC))
+        path = self._path_of(name)
+        return LocalFile(os.open(path, os.O_RDWR | os.O_CLOEXEC), path)
 
     def rename(self, old: str, new: str) -> None:
         """Rename `old` to `new`, replacing `new` if it exists. Open files stay open."""
@@ -188,7 +194,8 @@ class ReadOnlyDisk:
             raise
 
     def open(self, name: str) -> LocalFile:
-        file = LocalFile(os.open(self.path / name, os.O_RDONLY | os.O_CLOEXEC))
+        path = self.path / name
+        file = LocalFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC), path)
         self._descriptors.append(file)
         return file
 

@@ -92,7 +92,7 @@ def test_parents_are_created_and_subdirectories_are_not_listed(tmp_path: Path) -
 
 
 def test_write_to_full_disk_raises_no_space_left(full_disk: Path) -> None:
-    file = LocalFile(os.open(full_disk / "file", os.O_RDWR | os.O_CREAT))
+    file = LocalFile(os.open(full_disk / "file", os.O_RDWR | os.O_CREAT), full_disk / "file")
     with pytest.raises(NoSpaceLeft):
         file.write(0, b"x")
     file.close()
