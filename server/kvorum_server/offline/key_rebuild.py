@@ -1,4 +1,4 @@
-"""Rebuilds unreadable rows of a partition's current table from its history.
+"""Rebuilds unreadable rows of a partition's current and TTL tables from its history.
 
 A current row is a copy of the version in the key's last event. A key without an event after some
 revision has the same row in every state from that revision on, so an older state can supply it.
@@ -6,14 +6,19 @@ revision has the same row in every state from that revision on, so an older stat
 
 from collections.abc import Sequence
 
-from kvorum_server.kv.rows import EVENT_KEY, events, is_tombstone
+from kvorum_server.kv.rows import EVENT_KEY, LEASE_ID, STAMP, events, is_tombstone
+from kvorum_server.kv.sessions.lease_state import LeaseState, lease_row
+from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.large_values import SUMMARY_BYTES, large_key
+from kvorum_server.kv.versions.mvcc import lease_of
+from kvorum_server.kv.versions.timeline import trailer_of
 from kvorum_server.offline.holes import Hole, moved, readable_rows
 from kvorum_server.storage.engine import SPACE_BYTES, Engine, space_prefix
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.lost_state import stored_meta
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
+    RENEWED,
     SWEEP,
     MetaRow,
     Table,
@@ -49,6 +54,36 @@ def rebuild_keys(
     _apply_events(engine, space, key_holes, since)
     before = _clipped(holes, space_prefix(space), start)
     return before + remaining + _clipped(holes, end, space_prefix(space + 1))
+
+
+def rebuild_ttls(engine: Engine, space: int) -> None:
+    """Write the missing TTL rows of current keys, if their events record a certain deadline."""
+    renewed = engine.get(MetaRow.key(space) + RENEWED)
+    renewed_at = STAMP.unpack(renewed)[0] if renewed else -1
+    for _, row in engine.scan(table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)):
+        found = events(row)
+        for position, record in leases_by_position(trailer_of(row)).items():
+            # A keep-alive writes no event, and may have extended any TTL that had started by then.
+            if not record.private or record.deadline - record.ttl_ms <= renewed_at:
+                continue
+            _, key, version = found[position]
+            if engine.get(table_prefix(space, Table.CURRENT) + escape(key)) != version:
+                continue
+            identity = LEASE_ID.pack(lease_of(version))
+            ttl_key = table_prefix(space, Table.TTL) + identity
+            # A TTL from before feature level 7 is in the table of leases.
+            if engine.get(ttl_key) or engine.get(table_prefix(space, Table.LEASE) + identity):
+                continue
+            lease = LeaseState(
+                record.ttl_ms,
+                record.deadline,
+                is_ending=False,
+                is_private=True,
+                keys=1,
+                owner=record.owner,
+                is_indexed=True,
+            )
+            engine.write({ttl_key: lease_row(lease)})
 
 
 def _clipped(holes: list[Hole], start: bytes, end: bytes) -> list[Hole]:

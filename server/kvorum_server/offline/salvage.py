@@ -22,7 +22,7 @@ from kvorum_server.cluster_limits import LIMITS_ROW
 from kvorum_server.config import Config
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.holes import Hole, moved, readable_rows
-from kvorum_server.offline.key_rebuild import rebuild_keys
+from kvorum_server.offline.key_rebuild import rebuild_keys, rebuild_ttls
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
 from kvorum_server.offline.partial_state import PartialState, Row, touches
 from kvorum_server.offline.replay import rows_at
@@ -399,6 +399,8 @@ class Salvage:
         is_mixed = any(touches(merge.base_holes, base.space, table) for table in _UNEVEN_TABLES)
         if not holes and not is_mixed:
             return latest.meta, True
+        if touches(holes, space, Table.TTL):
+            rebuild_ttls(self.engine, space)
         self._complete_values([base, *peers], copies, space, holes)
         if is_in_log(latest.meta, newest):
             self._replay_rest(space, newest, copies)

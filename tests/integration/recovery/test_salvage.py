@@ -38,7 +38,7 @@ from kvorum_server.storage.record import (
     entry_checksum,
 )
 from kvorum_server.storage.rocksdb import END, RocksEngine
-from kvorum_server.storage.rows import Table, escape, table_prefix
+from kvorum_server.storage.rows import Table, escape, table_end, table_prefix
 from kvorum_server.storage.state_files import intact_bytes
 from kvorum_server.types import Entry, EntryKind
 from tests.kit.cluster import Cluster, eventually, running_cluster
@@ -473,6 +473,20 @@ def test_salvage_updates_the_keys_of_a_lagging_donor_from_the_history(single, tm
     flip(donor, KEYS[300])  # so that the donor cannot replay the log
     flip(data, KEYS[100])
     assert salvaged_values(data, KEYS, [donor]) == intact
+
+
+def test_salvage_keeps_a_key_whose_ttl_is_readable_only_in_the_history(single):
+    data = single.nodes[0].data
+    log_entry(data, Submission(put=Put(key=b"session", ttl_ms=3_600_000)))
+    log_entry(data, Submission(put=Put(key=b"last")))
+    apply_log(data, "unapplied")
+    with stopped_node(data) as (_, check), closing(RocksEngine(data / "state", Config())) as engine:
+        space = check.replicas[1].space
+        *_, (key, _) = engine.scan(table_prefix(space, Table.TTL), table_end(space, Table.TTL))
+        # `flip` finds the row by this value. The other rows keep it out of the first block.
+        engine.write(dict(engine.scan(b"", END)) | {key: value_of("marker 0")})
+    flip(data, "marker 0")
+    assert "session" in salvaged_values(data, ["session"])[1]
 
 
 def test_salvage_advances_a_donor_through_its_own_log_and_then_a_newer_one(single, tmp_path):

@@ -1,4 +1,4 @@
-"""Unreadable current rows are rebuilt from the history and from older states."""
+"""Unreadable keys and TTLs are rebuilt from the history and from older states."""
 
 from random import Random
 
@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import Compact, Delete, Put, Submission
 from kvorum_server.offline.holes import Hole
-from kvorum_server.offline.key_rebuild import rebuild_keys
+from kvorum_server.offline.key_rebuild import rebuild_keys, rebuild_ttls
 from kvorum_server.storage.lost_state import rows_of
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from tests.kit.memory_engine import MemoryEngine
@@ -69,3 +69,23 @@ def test_rebuilt_rows_are_exact_and_missing_rows_stay_in_holes(level, case):
         for key in expected.keys() - found.keys():
             assert any(hole.start <= key < hole.end for hole in remaining)
         assert bool(remaining) == (case in ("state too old", "lost events"))
+
+
+def test_ttls_are_rebuilt_unless_a_keep_alive_may_have_extended_them():
+    harness = Harness()
+    harness.level = 8
+    harness.do(Submission(put=Put(key=b"renewed", ttl_ms=60_000)), stamp=1000)
+    (renewed,) = table_of(copy_of(harness), Table.TTL)
+    harness.do(Submission(lease_keep_alive={"leases": [int.from_bytes(renewed[-8:])]}), stamp=2000)
+    for key in (b"replaced", b"replaced", b"deleted", b"kept"):
+        harness.do(Submission(principal=5, put=Put(key=key, ttl_ms=60_000)), stamp=3000)
+    harness.do(Submission(delete=Delete(key=b"deleted")), stamp=3000)
+    engine = copy_of(harness)
+    expected = table_of(engine, Table.TTL)
+    engine.write(dict.fromkeys(expected))
+
+    rebuild_ttls(engine, SPACE)
+
+    del expected[renewed]
+    assert len(expected) == 2
+    assert table_of(engine, Table.TTL) == expected
