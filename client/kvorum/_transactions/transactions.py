@@ -654,7 +654,8 @@ class Transaction:
         except KvorumError as failure:
             if self._retries is not None:
                 raise failure from error
-            self._may_be_stale = True
+            # Reads that are too large to validate would fail again in every delivery of a job.
+            self._may_be_stale = _needs_redelivery(failure)
             were = "were" if isinstance(failure, Conflict) else "may have been"
             with suppress(AttributeError):  # a frozen dataclass accepts no notes
                 error.add_note(

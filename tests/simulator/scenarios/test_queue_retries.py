@@ -482,6 +482,20 @@ def test_caught_size_limit_deletes_the_job_but_a_capacity_limit_returns_it():
     run_processes(program, config=replace(QUIET_CONFIG, lease_keys_max=2))
 
 
+def test_caught_error_deletes_the_job_if_its_reads_are_too_large_to_validate():
+    async def program(kv):
+        queue = kv.queue("q")
+        await queue.put("job")
+        async with queue.take() as job:
+            with suppress(LimitExceeded):
+                async with kv.transaction() as t:
+                    t.finish(job)
+                    await t.get_many([f"{number:1000}" for number in range(2500)])
+        assert await states(queue) == []
+
+    run_client(program, partitions=1)
+
+
 def test_caught_type_error_of_the_commit_delays_the_job():
     async def program(kv):
         queue = kv.queue("q", retry_delay=1)
