@@ -63,7 +63,7 @@ from kvorum_server.storage.record import (
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import HIDDEN, RENEWED, SWEEP, DamagedRows, MetaRow, Table
-from kvorum_server.storage.state_files import mirrored_with_repairs
+from kvorum_server.storage.state_files import mirrored_with_repairs, mirrored_without
 from kvorum_server.types import CATALOG_GROUP, EntryKind, GroupId, HardState, SnapshotMeta
 
 REMEDY = (
@@ -201,11 +201,29 @@ def _copies_in(data: Path, check: LogCheck, stack: ExitStack, unopened: list[str
         lost = spaces_without_state(check.replicas) if is_current else lost_spaces(directory)
         error = recorded_corruption(directory)
         contradiction = "" if EngineDamage.is_message(error) or error == _REPLACED else error
+        mirrors: dict[frozenset[int], Engine] = {frozenset(): engine}
         for replica in check.replicas.values():
             meta = None if replica.space in lost else stored_meta(engine, replica.space)
-            if meta is not None and is_in_log(meta, replica):
-                copies.append(_Copy(engine, replica, meta, contradiction))
+            if meta is None or not is_in_log(meta, replica):
+                continue
+            omitted = _obstructing_tables(engine, replica.space)
+            if omitted not in mirrors:
+                with suppress(EngineDamage):
+                    mirrors[omitted] = stack.enter_context(mirrored_without(directory, omitted))
+            copies.append(_Copy(mirrors.get(omitted, engine), replica, meta, contradiction))
     return copies
+
+
+def _obstructing_tables(engine: RocksEngine, space: int) -> frozenset[int]:
+    """Return the tables that have no rows of `space`, but may be the reason that its scans fail.
+
+    A scan opens every table in RocksDB's level 0, and reads the first block of each later one.
+    """
+    try:
+        next(engine.scan(space_prefix(space), space_prefix(space + 1)), None)
+    except EngineDamage:
+        return engine.recent_tables_outside(space)
+    return frozenset()
 
 
 class Salvage:

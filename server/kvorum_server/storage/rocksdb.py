@@ -304,6 +304,15 @@ class RocksEngine:
             size += file["size"] * gone // max(1, gone, live)
         return size
 
+    def recent_tables_outside(self, space: int) -> frozenset[int]:
+        """Return the numbers of the SST files in level 0 whose key range excludes `space`."""
+        start, end = space_prefix(space), space_prefix(space + 1)
+        return frozenset(
+            int(Path(file["name"]).stem)
+            for file in self._database.live_files()
+            if file["level"] == 0 and (file["end_key"] < start or end <= file["start_key"])
+        )
+
     def spaces(self) -> list[int]:
         """Return the spaces that have rows, in ascending order. Costs one seek per space."""
         spaces: list[int] = []

@@ -7,7 +7,7 @@ RocksDB and its binding create files even in read-only mode, and in normal mode 
 
 import struct
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
@@ -28,9 +28,12 @@ _MANIFESTS = "MANIFEST-*"
 _BLOCK_BYTES = 32 * 1024
 _FRAGMENT = struct.Struct("<IHB")
 """A fragment's header: masked checksum, length and type."""
-_ENDS_RECORD = (1, 4)
+_WHOLE_RECORD = 1
+_ENDS_RECORD = (_WHOLE_RECORD, 4)
 """The types of a whole record and of a last fragment."""
 _CHECKSUM_MASK = 0xA282EAD8
+_DELETE_FROM_LEVEL_0 = bytes([6, 0])
+"""The start of a record that removes a table. The table's number follows as a varint."""
 
 
 @contextmanager
@@ -55,6 +58,40 @@ def mirrored_with_repairs(
     """
     with _opened_mirror(directory, scratch, _repairs(directory, scratch), is_salvage) as engine:
         yield engine
+
+
+@contextmanager
+def mirrored_without(directory: Path, tables: Collection[int]) -> Iterator[RocksEngine]:
+    """Like `mirrored_with_repairs` for a salvage, but omit `tables`, which must be in level 0.
+
+    Only the rows outside the key ranges of `tables` are valid.
+    """
+    replaced = _repairs(directory, None)
+    for manifest in directory.glob(_MANIFESTS):
+        content = replaced.get(manifest.name, _read(manifest))
+        for number in tables:
+            content = _with_record(content, _DELETE_FROM_LEVEL_0 + _varint(number))
+        replaced[manifest.name] = content
+    with _opened_mirror(directory, None, replaced, is_salvage=True) as engine:
+        yield engine
+
+
+def _with_record(manifest: bytes, record: bytes) -> bytes:
+    block_rest = _BLOCK_BYTES - len(manifest) % _BLOCK_BYTES
+    if block_rest < _FRAGMENT.size + len(record):
+        manifest += bytes(block_rest)  # RocksDB skips zeros at the end of a block
+    checksum = _masked_checksum(bytes([_WHOLE_RECORD]) + record)
+    return manifest + _FRAGMENT.pack(checksum, len(record), _WHOLE_RECORD) + record
+
+
+def _varint(number: int) -> bytes:
+    """Encode `number` in groups of seven bits, the lowest first.
+
+    >>> _varint(5).hex(), _varint(300).hex()
+    ('05', 'ac02')
+    """
+    rest, low = divmod(number, 0x80)
+    return bytes([0x80 | low]) + _varint(rest) if rest else bytes([low])
 
 
 def repair(directory: Path, scratch: Path | None = None) -> None:

@@ -489,6 +489,17 @@ def test_salvage_keeps_a_key_whose_ttl_is_readable_only_in_the_history(single):
     assert "session" in salvaged_values(data, ["session"])[1]
 
 
+def test_salvage_reads_the_catalog_beside_a_corrupt_first_block_of_a_partition(single):
+    data = single.nodes[0].data
+    with stopped_node(data) as (_, check), closing(RocksEngine(data / "state", Config())) as engine:
+        key = current_row(check.replicas[1], KEYS[2])
+        engine.write({key: engine.get(key)})
+    flip(data, KEYS[2], f"state/{max(data.glob('state/*.sst')).name}")
+    losses, rows = salvaged_values(data, KEYS)
+    assert list(rows) == [key for key in KEYS if not is_named(key, "\n".join(losses))]
+    assert len(rows) > len(KEYS) // 2
+
+
 def test_salvage_advances_a_donor_through_its_own_log_and_then_a_newer_one(single, tmp_path):
     data, donor = single.nodes[0].data, tmp_path / "donor"
     log_entry(data, Submission(put=Put(key=b"first")))
