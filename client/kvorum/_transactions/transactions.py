@@ -305,7 +305,7 @@ class Transaction:
             reverse: Iterate in descending key order.
 
         Returns:
-            An iterator over the items, which raises `InvalidRequest` after the transaction ends.
+            An iterator over the items. Using it after the transaction has ended causes a warning.
 
         Raises:
             Conflict: The transaction's snapshot has been compacted.
@@ -327,7 +327,7 @@ class Transaction:
         query.range.limit = min(limit, PAGE_ITEMS) or PAGE_ITEMS
 
         def checked(item: Item) -> Item:
-            self._check_open()  # the commit validates only the items that precede it
+            self._warn_of_late_scan()
             return item
 
         async def pages() -> AsyncIterator[Iterable[Item]]:
@@ -337,9 +337,16 @@ class Transaction:
             found = _scan.items(self._read_page, groups, query, 0)
             async for page in self._parts.scan(found.pages, scanned, table, limit):
                 yield map(checked, page)
-            self._check_open()
+            self._warn_of_late_scan()
 
         return _scan.Paged(pages())
+
+    def _warn_of_late_scan(self) -> None:
+        if self._is_over:
+            warn_application(
+                "the transaction has ended, so the rest of its scan is not validated and may be "
+                "inconsistent; read the items inside the transaction"
+            )
 
     async def _read_page(self, group: int, query: Query) -> ScanResult:
         """Read one page of a scan, at the revision at which this transaction reads from `group`."""
@@ -551,11 +558,6 @@ class Transaction:
 
     async def __aenter__(self) -> Self:
         self._check_open()
-        if self._is_entered:  # each exit would commit the writes
-            raise InvalidRequest(
-                "the transaction has already been entered by a 'with' block or by "
-                "run_transaction(), which will commit it; remove the inner block"
-            )
         self._is_entered = True
         if self._warning is not None:
             self._warning.detach()
@@ -568,6 +570,8 @@ class Transaction:
         traceback: TracebackType | None,
     ) -> None:
         with self._writing:
+            if self._is_over:  # a nested block has committed or aborted the transaction
+                return
             self._is_over = True
         if error is not None:
             try:

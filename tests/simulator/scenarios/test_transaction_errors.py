@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvorum import Conflict, DeadlineExceeded, InvalidRequest, OutOfBounds
+from kvorum import Conflict, DeadlineExceeded, OutOfBounds
 from tests.simulator.scenarios.contention import KEYS, write_until
 from tests.simulator.scenarios.process_cluster import run_client
 
@@ -100,28 +100,27 @@ def test_conflict_of_a_block_names_run_transaction():
     run_client(program)
 
 
-def test_transaction_that_is_entered_twice_writes_nothing():
+def test_transaction_that_is_entered_twice_commits_once():
     async def program(kv):
         async def deposit(t):
             async with t:
                 t.increment("balance")
 
-        with pytest.raises(InvalidRequest, match="already"):
-            await kv.run_transaction(deposit)
-        assert await kv.get("balance") is None
+        await kv.run_transaction(deposit)
+        assert (await kv.get("balance")).value == b"1"
 
     run_client(program)
 
 
 @pytest.mark.parametrize("consumed", range(3))
-def test_scan_that_outlives_its_transaction_fails(consumed):
+def test_scan_that_outlives_its_transaction_warns(consumed):
     async def program(kv):
         await kv.put_many({"{a}1": "", "{a}2": ""})
         async with kv.transaction() as t:
             items = t.scan(prefix="{a}")
             for _ in range(consumed):
                 await anext(items)
-        with pytest.raises(InvalidRequest, match="ended"):
-            await anext(items)
+        with pytest.warns(UserWarning, match="not validated"):
+            assert len([item async for item in items]) == 2 - consumed
 
     run_client(program)
