@@ -1,8 +1,8 @@
 """Derive blocking wrappers from async classes, such as `Client` from `AsyncClient`.
 
-Each class has a single, async implementation. Its blocking wrapper, called its twin, declares the
-same method and property names. Most methods of a twin submit the original to the client's event
-loop (see `_io.loop_thread`) and wait for the result. Signatures are derived from the original, and
+Each class has a single, async implementation. Its twin declares the same method and property
+names. Most methods of a twin submit the original to the client's event loop
+(see `_io.loop_thread`) and wait for the result. Signatures are derived from the original, and
 `tests/unit/client/test_blocking.py` detects names that a twin lacks.
 
 Some methods accept either an async object or its twin as an argument, for example a `Lock` or a
@@ -120,7 +120,7 @@ class Blocking(Generic[A_co]):
         return functools.partial(owner.run, call)
 
     def _release_inherited(self) -> bool:
-        """If this twin is a view that a forked child inherited, close it and return True."""
+        """If this twin is a `Reopening` that a forked child inherited, close it and return True."""
         return False
 
 
@@ -260,7 +260,7 @@ def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any
 def direct(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]:
     """Expose a thread-safe `method` without I/O, which runs in the calling thread.
 
-    A signal can interrupt it anywhere, so it must take effect in a single step.
+    A signal can arrive anywhere, so `method` must take effect in a single step.
     """
     derived: Method[A, P, T] = _derived(method, lambda self, call: self._thread.run_here(call))
     return derived
@@ -330,7 +330,7 @@ class _Block:
     def __init__(self, twin: object) -> None:
         self.twin_id = id(twin)
         self.process = None if isinstance(twin, Reopening) else current_process()
-        """The only process that may exit the block. None for a view, which a child may exit too."""
+        """The only process that may exit the block. None if a child may exit it too."""
         self.has_entered = False
         self.has_left = False
         self.dropped: weakref.ref[Any] | None = None
@@ -374,7 +374,7 @@ class _Exit:
 
     A signal handler can raise an exception, such as `KeyboardInterrupt`, before the first line of
     `__exit__` runs. With an ordinary method, a resource such as a lock would then never be
-    released. This descriptor exits the context manager even in that case.
+    released.
     """
 
     def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:
@@ -439,7 +439,10 @@ class BlockingContext(Blocking[C_co]):
 
 
 class Reopening(BlockingContext[C_co]):
-    """The base class of views. In a forked child, an open view is entered again on first use."""
+    """The base class of the twins of views (see `_recipes.view`).
+
+    In a forked child, an open view is entered again on first use.
+    """
 
     @abstractmethod
     def _is_open(self) -> bool:

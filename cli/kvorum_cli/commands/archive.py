@@ -1,4 +1,4 @@
-"""``kvorum backup follow``, and what other commands need to read an archive."""
+"""``kvorum backup follow``, ``unfollow``, and the output of ``inspect`` for an archive."""
 
 from __future__ import annotations
 

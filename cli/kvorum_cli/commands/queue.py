@@ -2,8 +2,8 @@
 
 A worker holds a job until it has finished, and then the job is deleted. If the work fails or the
 worker crashes, the job is delivered again, so each job is processed at least once.
-``--deliveries-max`` limits the attempts. The worker command is supervised as in ``kvorum lock``: it
-is stopped before the job can be redelivered.
+``--deliveries-max`` limits the attempts. The worker command is supervised as in ``kvorum lock``,
+and is stopped before the job can be redelivered.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class UndoHint:
     """Whether the cluster records removed TTLs, so that the revert can use ``--with-ttl``."""
 
     async def prepare(self, client: AsyncClient) -> None:
-        """Set `point` and `restores_ttls`. Call this before the change."""
+        """Record the point to revert to, before the change is made."""
         # `restore_point` needs read permission, feature level 6 and correct clocks. The change does
         # not, so it continues without a hint.
         with suppress(InvalidRequest, PermissionDenied):

@@ -38,7 +38,7 @@ BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.b
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """The revisions of all partitions, with the time at which they were read."""
+    """A cut, with the clocks and the catalog that were read for it."""
 
     time_us: int
     """The median of the leaders' wall clocks."""
@@ -86,7 +86,10 @@ class ChangeFeed:
         return self._caller.dispatcher.cluster_id
 
     async def cut(self) -> Cut:
-        """Return the current cut. Its groups lack `after` and `floor`, which `Tail` sets."""
+        """Return the current cut. Its groups lack `after` and `floor`, which `tail.Tail` sets.
+
+        `kvorum_proto/archive.proto` defines the fields of a group.
+        """
         # Each round of queries must end in all partitions before the next starts. The first round
         # precedes the reading of the clocks, so its revisions were certainly reached before
         # `time_us`.

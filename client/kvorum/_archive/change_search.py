@@ -23,7 +23,7 @@ GroupChanges = list[tuple[int, HistoryEvent]]
 
 @dataclass(slots=True)
 class Batch:
-    """The next changes, and the parts of the searched period that the archive lacks."""
+    """The next changes, with warnings about parts of the period that the archive lacks."""
 
     changes: GroupChanges = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)

@@ -138,7 +138,7 @@ class SelectedChanges:
             self.later_log_times.setdefault(group, change.log_time - ahead_us // 1000)
 
     def finish(self) -> None:
-        """Apply `DROP_LATE`. Call this after the last `add`, because it needs whole units."""
+        """Apply `DROP_LATE`. That needs whole units, so call this after the last `add`."""
         self._db.execute("CREATE INDEX late_units ON late (unit)")
         self._db.execute("CREATE INDEX late_keys ON late (key, id)")
         self._db.execute(DROP_LATE, (self._time_us,))

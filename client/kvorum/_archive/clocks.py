@@ -22,7 +22,7 @@ TOLERANCE_US = 250_000
 
 OFFSET_TOLERANCE_US = 60_000_000
 """By how much `clock_offset_us`, the leaders' time minus the archiver's, may change between two
-segments. It is large, because the segments may come from archivers on different machines.
+segments. The tolerance is large, because they may come from archivers on different machines.
 """
 
 DRIFT_MAX = 0.001
@@ -108,11 +108,11 @@ def _step_us(cut: Cut, earlier: Cut | None) -> int:
 def interrupted_groups(last: SegmentHeader, ends: Sequence[SegmentGroup], cut: Cut) -> set[int]:
     """Return the partitions that may have returned to a disk snapshot since `last`.
 
-    A snapshot that lacks a partition's last archived change is older than that change. It therefore
-    sets the log time back by at least the time for which the partition has been idle, and moves the
-    origin by as much. An outage of that duration looks the same.
+    A snapshot that lacks a partition's last archived change is older than that change. The return
+    therefore sets the log time back by at least the time for which the partition has been idle, and
+    moves the origin by as much. An outage of that duration looks the same.
 
-    `ends` is the result of `Tail.ends`.
+    `ends` is the result of `tail.Tail.ends`.
     """
     groups = set()
     for group, (before, end, now) in enumerate(zip(last.groups, ends, cut.groups, strict=True), 1):

@@ -1,4 +1,4 @@
-"""The *archiver*, which runs ``kvorum backup follow``. Messages call it a follower.
+"""The main loop of the archiver.
 
 Each *step* takes a cut of the cluster and appends the changes up to it as one segment to the end of
 the archive, the *tail*. An *idle step* finds nothing that needs a segment (see `Tail.needs`).
@@ -127,7 +127,6 @@ class Archiver:
         self._oldest = 0
         """The `oldest_segment` to record in the next segment, or 0 to keep the current one."""
         self._saving = asyncio.Lock()
-        """Held while a base is saved."""
         self._state = ""
         """The last state that `_enter` has reported, such as "following" or "retrying"."""
         self._state_text = ""
@@ -141,7 +140,7 @@ class Archiver:
         self._earlier_cut: Cut | None = None
         """The argument `earlier` of the functions in `clocks`."""
         self._idle: _Draft | None = None
-        """The latest idle step after the last segment. It is stored only if a gap follows."""
+        """The latest idle step after the last segment, stored only if a gap follows."""
         self._unconfirmed: _Draft | None = None
         """An upload that may have succeeded although it was not acknowledged."""
         self._keep_us = DEFAULT_KEEP_US
@@ -348,7 +347,6 @@ class Archiver:
         return ""
 
     async def _append(self) -> None:
-        """Append one segment, after a new base if the tail has a problem."""
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
         await self._check_history(cut)
         problem = self._tail.problem
@@ -399,7 +397,6 @@ class Archiver:
         return True
 
     async def _save_idle(self, idle: _Draft) -> bool:
-        """Store an idle step, so that the following gap does not include the idle time."""
         file = io.BytesIO()
         return await self._store(idle, file, SegmentWriter(file, idle.header).finish())
 

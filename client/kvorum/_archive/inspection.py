@@ -1,4 +1,4 @@
-"""Verify every object of an archive, and list the times that it can restore."""
+"""Verify every unexpired object of an archive, and list the restorable times."""
 
 from dataclasses import dataclass, field
 
@@ -22,7 +22,6 @@ class Report:
 
 
 def inspect_archive(archive: Archive, show: Show) -> Report:
-    """Read all objects that have not expired."""
     try:
         index = Index(archive)
     except Damaged as damage:

@@ -1,8 +1,8 @@
 """Choose the leases of a restored state. They are kept in a temporary SQLite database.
 
 From feature level 8, each write records its lease. For an older write, a segment describes the
-lease only if it still existed when the archiver read it. Each put with a TTL ends the key's
-previous lease, so the lease of a key that was refreshed often may be unknown.
+lease only if the lease still existed when the archiver read the write. Each put with a TTL ends the
+key's previous lease, so the lease of a key that was refreshed often may be unknown.
 
 A key with a TTL is restored with its remaining time if that is known. Keep-alives are not archived,
 so every other known lease gets its full TTL. An unknown lease gets the TTL of another version of

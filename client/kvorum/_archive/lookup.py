@@ -203,8 +203,8 @@ class Index:
         # `_run_start_may_contain` checks the gap between two runs.
         if is_later and following.number == following.run_start:
             return False
-        # Without `previous`, the cluster may have returned to a disk snapshot, which sets the log
-        # time back. Only a monotonic clock can then show for how long the gap has lasted.
+        # If `following` does not continue its predecessor, the cluster may have returned to a disk
+        # snapshot, which sets the log time back. Only a monotonic clock can then measure the gap.
         if not is_later and not following.previous and not following.is_gap_measured:
             return True
         # A damaged or expired predecessor may have had the time.

@@ -1,4 +1,7 @@
-"""Merge a base and its segments into an ordinary backup."""
+"""Merge a base and its segments into an ordinary backup.
+
+`kvorum_proto/archive.proto` defines the revisions `floor`, `start`, `cut` and `through`.
+"""
 
 import sqlite3
 import tempfile
@@ -117,8 +120,8 @@ class Merge:
     def _log_times(self, changes: SelectedChanges) -> dict[int, int]:
         """Return a lower bound of each partition's log time at `time_us`."""
         # A restart or a disk snapshot sets the log time back to that of the last entry, and new
-        # leases count from there. The last log time before `time_us` therefore replaces that of
-        # the previous segment even if it is lower, and is capped by the log times that follow.
+        # leases count from there. The last log time before `time_us` therefore replaces even a
+        # higher one of the previous segment, and is capped by the log times that follow.
         reached = self._previous_log_times() | changes.log_times
         log_times = {}
         for group, end in enumerate(self.target.groups, 1):

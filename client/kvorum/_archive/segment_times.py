@@ -1,7 +1,7 @@
 """Compare the times of a segment's changes with those of its two ends.
 
-This reveals a clock that was wrong only between two cuts, and which times it has shown. A *reading*
-is a leader's clock together with the log time. Each cut and each change provides one.
+This reveals a clock that was wrong only between two cuts, and the times that this clock showed. A
+*reading* is a leader's clock together with the log time. Each cut and each change provides one.
 """
 
 from collections.abc import Iterable
@@ -110,7 +110,7 @@ class _PartitionTimes:
 
     def _check_order(self, change: HistoryEvent) -> None:
         is_early = change.time_us < self._latest_us - self._change_tolerance_us
-        # Only the revisions up to `start` are known to precede the end of the segment.
+        # Only the revisions up to `SegmentGroup.start` are known to precede the end of the segment.
         is_before_end = change.item.mod_revision <= self._end.start
         is_late = is_before_end and change.time_us > self._end_us + self._change_tolerance_us
         if is_early or is_late:

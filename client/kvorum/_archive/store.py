@@ -61,7 +61,7 @@ class Store(Protocol):
     def create(self, name: str, file: BinaryIO) -> bool:
         """Store the whole `file` atomically and durably. Return False if the name is taken.
 
-        A store may skip that check for a file larger than `EXCLUSIVE_BYTES_MAX`.
+        See `EXCLUSIVE_BYTES_MAX` for large files.
         """
         ...
 

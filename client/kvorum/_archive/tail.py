@@ -116,7 +116,7 @@ class Tail:
     ) -> SegmentHeader:
         """Return the header of the segment up to `cut`. See `clocks` for `earlier`.
 
-        The header decides what is restorable: the times from `since_us` to `time_us`. It therefore
+        The header decides what is restorable: the times from `since_us` to `time_us`. This period
         continues the previous segment's times only if no change is missing and no clock was set.
         Otherwise both times are equal, so that only the state at the cut can be restored.
 
@@ -160,7 +160,7 @@ class Tail:
         last = self.last.header
         header.earlier_revision_max = revision_max(last)
         if self.problem:
-            # Without `previous`, a restore never combines this segment with earlier ones.
+            # `header.previous` stays empty, so no restore combines this segment with earlier ones.
             assert new is not None, "the archiver saves a base first"
             for group, revision in zip(header.groups, new.revisions, strict=True):
                 group.after = group.floor = revision

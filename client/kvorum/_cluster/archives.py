@@ -15,8 +15,8 @@ from kvorum_proto.times import from_microseconds
 
 LAG_INTERVALS_MAX = 3
 LAG_GRACE_SECONDS = 60
-"""An archive may lag by `LAG_INTERVALS_MAX` intervals plus this time, as in the alert rule
-KvorumArchiveLags.
+"""An archive may lag by `LAG_INTERVALS_MAX` times its archiver's ``--interval`` plus this time, as
+in the alert rule KvorumArchiveLags.
 """
 GAP_WARNING_SECONDS = 86_400
 """The age at which a gap becomes a note instead of a warning, because a gap cannot be repaired.

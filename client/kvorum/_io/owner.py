@@ -32,7 +32,7 @@ _recorded: ContextVar[Mapping["ref[Owner]", int]] = ContextVar(
     "kvorum owners", default=MappingProxyType({})
 )
 """The owners of the acquisitions in this context, each with a number that orders them. Copies of
-the context share the mapping, so it is never modified.
+the context share the mapping, which is therefore never modified.
 """
 _record_numbers = itertools.count()
 _blocking_caller: ContextVar["Owner | None"] = ContextVar("kvorum caller", default=None)

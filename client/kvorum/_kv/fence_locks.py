@@ -100,8 +100,8 @@ class FenceLocks:
 def fence_locks(
     caller: Caller, primary: int, fences: Mapping[int, Sequence[Fence]], *, is_read_only: bool
 ) -> Iterator[FenceLocks]:
-    """Lock `fences` for the block. Unless `is_read_only`, the caller must commit the transaction in
-    the block.
+    """Lock `fences` for the block. Unless `is_read_only`, the block must commit the transaction,
+    because leaving the block aborts a transaction that is still pending.
     """
     holds = frozenset((fence._key, fence._token) for group in fences.values() for fence in group)
     # A unique name prevents sharing.

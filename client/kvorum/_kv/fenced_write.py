@@ -166,7 +166,7 @@ class _FencedWrite:
         raise lost._report_loss(self._caller)
 
     async def _commit(self, identity: wire.TransactionId) -> wire.Result:
-        """Commit the command as the write of the transaction, as required below feature level 7.
+        """Commit the command as the write of the transaction `identity`.
 
         A commit returns only a revision. The rest of the command's result is computed from a read
         of the key.
