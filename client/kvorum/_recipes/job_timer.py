@@ -1,6 +1,6 @@
 """The timeout of `Queue.take` (see `job_claims`).
 
-Like `wait_timeout`, it starts only when the take has to wait. It differs in two ways:
+Like `wait_timeout`, the timer starts only when the take has to wait. It differs in two ways:
 
 - It never interrupts a claim. A claim increments the job's delivery count, so the job could use
   up a delivery without being processed.
@@ -48,7 +48,7 @@ class TakeTimer:
                     pending.cancel()
 
     def begin(self) -> None:
-        """Start the timer, because the take has to wait. Later calls do not restart it."""
+        """Start the timer on the first call, and end a `pause`."""
         self.resume()
         if self._seconds is not None and self._alarm is None:
             self._alarm = asyncio.get_running_loop().call_later(self._seconds, self._ring)

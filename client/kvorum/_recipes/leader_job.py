@@ -116,9 +116,7 @@ def _ungrouped(error: BaseException) -> list[BaseException]:
 
 def underlying_interrupt(error: BaseException) -> BaseException | None:
     """Return the `KeyboardInterrupt` or `SystemExit` that was being handled when `error` was
-    raised, or None.
-
-    Always return None unless `error` reports a cluster outage or a lost lease.
+    raised. Return None if there was none, or if `error` is neither an outage nor a lost lease.
     """
     # `run_while_leading` campaigns again after an outage or a lost lease. If such an error hid an
     # interrupt, the function would run again although the user has tried to stop it.

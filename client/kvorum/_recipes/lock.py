@@ -113,7 +113,7 @@ class Lock:
         self._cancel_on_loss = cancel_on_loss
         self._state = LockState(queue.prefix, self._new_guard())
         self._pinned: Hold | None = None
-        """The hold that this object stands for, if it is a copy that `__aenter__` has returned."""
+        """Set only in a pinned copy."""
         self._source: Lock | None = None
         """The original of such a copy, kept alive so that its `__del__` does not warn."""
 
@@ -494,7 +494,7 @@ class Lock:
         return await self._queue.first(ttl_ms=self._ttl_ms, value=label, begin=begin)
 
     def _guard_for(self, contender: Contender, caller: Owner) -> LossGuard:
-        """Return the outer hold's guard for a re-entry. Otherwise record a new acquisition."""
+        """Return the outer hold's guard for a re-entry, or set up a guard for a new acquisition."""
         for outer in self._related(caller):
             if outer.contender is contender:
                 return outer.guard
@@ -548,7 +548,7 @@ class Lock:
         if hold is not None:
             await self._release(hold)
         elif releasable := self._state.releasable():
-            # The caller is unrelated, so `match_releases` decides which hold ends, and when.
+            # The caller is unrelated, so `LockState.match_releases` decides which hold ends.
             self._warn_if_ambiguous(releasable[self._state.unmatched_releases :])
             self._state.unmatched_releases += 1
             await self._release()

@@ -634,8 +634,6 @@ def blocking_run_as_leader(
     value: Bytes = "",
     stop: Stop | None = None,
 ) -> T | None:
-    """Run the synchronous `function` while this client is the leader of the election `name`."""
-
     def with_twin(leadership: Leadership) -> T:
         leadership._record_owner()  # so that the function's thread owns the leadership
         try:

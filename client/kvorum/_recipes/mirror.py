@@ -134,9 +134,8 @@ async def until_deleted(
 async def until_handover(client: RecipeClient, ahead: bytes, own: bytes, revision: int) -> bool:
     """Wait until one of the adjacent keys `ahead` and `own` is deleted after `revision`.
 
-    Return whether the lock was handed over to the waiter with the key `own` (see `wait_queue`). The
-    holder signals a handover by rewriting its key, `ahead`, before that key is deleted. If the
-    history was compacted, return False.
+    Return whether the lock was handed over to the waiter with the key `own`, which the holder
+    signals by rewriting `ahead` (see `wait_queue`). If the history was compacted, return False.
     """
     is_rewritten = False
     with suppress(Compacted):

@@ -5,8 +5,8 @@ client are serialized per key and do not conflict. An attempt with an unknown ou
 update, because a retry could apply the change twice and a read cannot show which client wrote the
 value.
 
-A function that returns None has often just omitted its `return`, so None means "leave unchanged"
-rather than "delete". Use a txn for a conditional delete.
+A function that returns None has often just omitted its `return`, so None does not delete the key.
+Use a txn for a conditional delete.
 """
 
 import asyncio

@@ -4,8 +4,7 @@ Each member of a party has a key with its own lease. The key stores a value that
 read, such as the member's address.
 
 Unlike with a lock, losing the lease is not an error. A member that is disconnected for longer than
-its TTL disappears from the member list. It then rejoins automatically, under a new member number
-(`Presence.token`).
+its TTL is only missing from the member list until it rejoins.
 """
 
 import asyncio

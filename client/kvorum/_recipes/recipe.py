@@ -3,7 +3,7 @@
 Recipe keys start with a zero byte, so users cannot reach them by accident. For example, the keys of
 the lock "nightly" start with `00 "lock" 00 {nightly} 00`, where `00` is a zero byte.
 
-The part in braces is a tag. A name that already contains a tag keeps it. For example,
+The name becomes the tag, unless the name already contains one. For example,
 `lock("{user/7}/edit")` is in the same partition as all other keys with the tag `{user/7}`, so one
 txn can use both.
 """

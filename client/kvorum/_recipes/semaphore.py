@@ -1,4 +1,4 @@
-"""A fair semaphore: a lock queue in which the first `permits` contenders are holders.
+"""A fair semaphore: a wait queue in which the first `permits` contenders are holders.
 
 The number of permits is not stored; each client uses its own value. The number of holders never
 exceeds the largest value in use, so the value can be changed while clients are running.

@@ -138,7 +138,6 @@ class View(Mapping[bytes, Item]):
                 return
 
     def _notify(self) -> None:
-        """Wake all tasks that wait for a change."""
         self._changes += 1
         waiting, self._waiting = self._waiting, []
         for future in waiting:
@@ -172,7 +171,7 @@ class View(Mapping[bytes, Item]):
         """The revision up to which this view includes all changes. Each partition has its own
         revision; this is the lowest of them.
         """
-        # `places` has the next revision to deliver. It is empty until the view is loaded.
+        # `Watch.places` has each group's next revision, and is empty until the view is loaded.
         return min(self._watch.places.values(), default=1) - 1
 
     @property
@@ -243,7 +242,6 @@ class View(Mapping[bytes, Item]):
         else:
             wanted = dict.fromkeys(groups, revision)
         pause = 0.0
-        # `places` has the next revision that the watch will deliver.
         while any(self._watch.places[group] <= last for group, last in wanted.items()):
             if self._error is not None:
                 raise self._error

@@ -5,10 +5,10 @@ lock watches only one of the keys ahead, normally the nearest. When that key is 
 reads the queue again. A release therefore wakes only one client, except that a writer of a
 read-write lock also wakes the readers directly behind it.
 
-That read is needed because the deleted key may have been a waiter's. A *handover* avoids the read:
-the holder of an exclusive lock rewrites its key just before the deletion. No key is ahead of a
-holder's key, so the next client knows that it now holds the lock. Only a holder that had to wait
-does this, because an uncontended lock should not pay for the write.
+That read is needed because the deleted key may have been a waiter's. In a handover, the holder of
+an exclusive lock rewrites its key just before the deletion. No key is ahead of a holder's key, so
+the next client knows that it now holds the lock. Only a holder that had to wait does this, because
+an uncontended lock should not pay for the write.
 
 A client gets one of a semaphore's N permits when fewer than N keys are ahead of its own. A waiting
 client watches up to 2N - 1 keys directly ahead of its own. It reads the queue again when fewer than
@@ -46,9 +46,8 @@ class WaitQueue:
     prefixes listed in `behind`. For example, a reader of a read-write lock waits only for the keys
     of writers.
 
-    `capacity` is the number of concurrent holders. If it exceeds 1, `behind` must list exactly one
-    prefix. `hands_over` enables handovers, for an exclusive lock whose keys are never rewritten for
-    another reason.
+    `capacity` is the number of concurrent holders. `hands_over` enables handovers, which are safe
+    only if the keys are never rewritten for another reason.
     """
 
     def __init__(
@@ -72,10 +71,10 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Join the queue, and return the entry once it holds the lock or a permit.
+        """Join the queue, and return the contender once it holds the lock or a permit.
 
         Call `begin` before waiting. If `begin` is None, return None instead of waiting. A waiter
-        that loses its lease rejoins at the end. After a failure, the entry's lease is revoked.
+        that loses its lease rejoins at the end. After a failure, the contender's lease is revoked.
         """
         if begin is not None:
             return await self._join(ttl_ms, value, begin)
@@ -123,7 +122,7 @@ class WaitQueue:
         return [_nearest(prefix, prefix_end(prefix), limit) for prefix in self._behind]
 
     async def head(self, timeout: Duration | None) -> Participant | None:
-        """Return the first client in the queue, or None if it is empty."""
+        """Return the first client, or None if the queue is empty."""
         mirrors = [
             await read_state(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
             for prefix in dict.fromkeys((self.prefix, *self._behind))
@@ -204,7 +203,7 @@ class WaitQueue:
         token = contender.key[len(self.prefix) :]
         reads = [_nearest(prefix, prefix + token, self._watched_max) for prefix in self._behind]
         reads.append(_nearest(contender.key, b"", 1))
-        # No key can appear ahead of an existing one. Any state since the registration can therefore
+        # No key can appear ahead of an existing one. Any state since `contender` joined can thus
         # prove that the wait is over, even that of a deposed leader. Any other result may be
         # outdated, so a linearizable read confirms it.
         for consistency in (Query.OPTIMISTIC, Query.LINEARIZABLE):

@@ -20,7 +20,7 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: Duration | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Yield a function that starts the timer, for the block to call before waiting.
+    """Yield a `Begin` for the block to call before waiting.
 
     After `timeout`, cancel the block and raise `error`. `message` is the reason in the error's
     text, such as "the barrier 'start' stayed closed".

@@ -26,7 +26,7 @@ async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> 
         # of each prefix separately. Delayed jobs have their own prefixes, so the numbers would
         # differ.
         for put in others:
-            put.shares_suffix = may_share or bool(delay_ms)  # a delay requires the same level
+            put.shares_suffix = may_share or bool(delay_ms)  # `_now_ms` has checked the level
         puts += [payload, *others]
     return puts
 

@@ -74,9 +74,7 @@ def identity_of(text: str) -> TransactionId:
 
 def primary_of(parts: Mapping[int, TransactionPart]) -> int:
     """Choose the primary: among the groups with writes, the one with the most reads."""
-    # The primary validates its reads and applies its writes in one step, after the other groups
-    # have prepared. The primary therefore locks no keys, so choosing the group with the most reads
-    # saves the most read locks.
+    # The primary does not prepare and so locks no keys. This choice saves the most read locks.
     written = [group for group, part in parts.items() if part.writes]
     assert written, "a commit requires a write"
     return max(written, key=lambda group: len(parts[group].reads) + len(parts[group].scans))
@@ -159,7 +157,7 @@ class Coordinator:
         participants = sorted(self._locked)
         return Submission(decide=Decide(transaction=self._identity, participants=participants))
 
-    # --- Response handlers, one per phase ---
+    # --- Response handlers ---
 
     def _prepared(self, responses: Answers) -> None:
         errors = {
@@ -185,13 +183,12 @@ class Coordinator:
             return
         if isinstance(response, KvorumError):
             if isinstance(response, (Conflict, Locked, TransactionAborted)):
-                self.phase = Phase.FINISHED  # the primary aborted it and notifies the other groups
+                self.phase = Phase.FINISHED  # the primary has aborted, and notifies the others
             raise response
         assert response == COMMITTED, "a commit decision is either rejected or applied"
         self.phase = Phase.FINISHED
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the response in the phases SETTLE and CONFIRM."""
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:

@@ -276,8 +276,6 @@ def blocking_run_transaction(
     holding: Holding = None,
     timeout: Duration | None = None,
 ) -> T:
-    """Call `run_transaction` with a plain `function`, which receives a `BlockingTransaction`."""
-
     def with_twin(t: Transaction) -> T:
         return function(BlockingTransaction(t, self._local()._thread))
 

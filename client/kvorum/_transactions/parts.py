@@ -3,11 +3,9 @@
 A transaction reads one snapshot of each group: the group's first response fixes the revision for
 all later reads from that group.
 
-Each read is recorded with its revision, so that the commit can detect conflicts. A scan is recorded
-only up to the last key that the application has iterated over.
+Each read is recorded with its revision, so that the commit can detect conflicts.
 
-Writes are buffered until the commit, and later reads of the same transaction see them. Several
-writes to one key are merged into one.
+Writes are buffered until the commit, and later reads of the same transaction see them.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator

@@ -4,9 +4,8 @@ A leader keeps reservations in memory. While a reservation is in force, the lead
 transactions on the reserved keys as LOCKED. It also rejects other writes to those keys, for up to
 two seconds.
 
-A reservation affects only which transaction goes first. The commit still validates the reads, which
-is what makes a transaction serializable. It is therefore safe for a reservation to expire, or to be
-lost in a leader change, at any time.
+The commit still validates the reads, so a transaction stays serializable even if its reservation
+expires or is lost in a leader change.
 """
 
 import asyncio

@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
 
 RANDOM_RETRIES = 2
-"""The number of retries after a random delay. A reservation would cost extra round trips."""
+"""The number of retries before the first reservation, which costs extra round trips."""
 
 RANDOM_RETRIES_OF_READS = 10
 """Replaces `RANDOM_RETRIES` for a transaction that has read keys outside `run_transaction`.
@@ -42,7 +42,7 @@ class Retries:
     def __init__(self, caller: Caller, timeout: float, *, may_reserve: bool = True) -> None:
         self.budget = CommitBudget(timeout)
         self.returned_jobs: list[Completion] = []
-        """The jobs that failed attempts were to finish."""
+        """The jobs that were passed to `Transaction.finish` in attempts that then failed."""
         self._caller = caller
         self._may_reserve = may_reserve
         """False if a reservation is only a last resort; see `RANDOM_RETRIES_OF_READS`."""

@@ -1,8 +1,8 @@
 """Apply the CLI's txns and range deletes atomically, even if one request cannot carry them.
 
 A txn that spans partitions or is too large runs as a transaction: the client reads the keys,
-evaluates the conditions and commits the writes of the chosen branch. It starts again if a key that
-it read has changed. Such results have no revision, because each partition has its own.
+evaluates the conditions and commits the writes of the chosen branch. The client starts again if
+one of those keys has changed. Such results have no revision, because each partition has its own.
 """
 
 import operator

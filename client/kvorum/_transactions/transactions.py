@@ -349,7 +349,6 @@ class Transaction:
             )
 
     async def _read_page(self, group: int, query: Query) -> ScanResult:
-        """Read one page of a scan, at the revision at which this transaction reads from `group`."""
         while True:
             query.range.revision = self._parts.revision_of(group)
             page = await self._read(group, query, RANGE, self._timeout)
@@ -359,7 +358,6 @@ class Transaction:
     async def _read(
         self, group: int, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
-        """Send an optimistic read. Raise `Conflict` if the snapshot has been compacted."""
         query.consistency = Query.OPTIMISTIC
         route = self._caller.dispatcher.route(group)
         try:
@@ -645,7 +643,7 @@ class Transaction:
         is_unrelated = isinstance(error, _UNRELATED_TO_READS) or is_interrupt(error)
         if is_unrelated or not self._parts.has_observed:
             return
-        # Without writes, `_end` only validates the reads.
+        # Discard the writes, so that `_end` cannot commit them.
         self._parts.writes.clear()
         self._parts.jobs.clear()
         try:
@@ -774,7 +772,8 @@ class Transaction:
 
 
 def _needs_redelivery(error: BaseException) -> bool:
-    """Return whether a transaction's caught `error` returns a job even without retry options.
+    """Return whether a transaction's caught `error` returns a job to a queue that has neither
+    `retry_delay` nor `deliveries_max`.
 
     An application that catches its own error or one in `_ABOUT_THE_DATA` has handled the job.
     """
