@@ -122,8 +122,7 @@ because a scan reads all recent deletes in one step.
 
 
 class KvMachine:
-    """The replicated state machine of a key-value partition. It implements ``StateMachine``, which
-    documents the methods that a replica calls.
+    """Implements ``StateMachine``, which documents the methods that a replica calls.
 
     ``tokens`` is the range of key hashes that the partition owns, or None if it owns all keys.
     """
@@ -336,8 +335,8 @@ class KvMachine:
         """Apply the next entry's commands in order, and return an encoded Result for each.
 
         The outcome depends only on the rows, `entry` and the options. Events, sessions and the
-        applied index are stored once, after the last command, in a buffer that the caller writes
-        atomically.
+        applied index are stored once, after the last command, in the overlay, which the caller
+        writes atomically.
         """
         assert entry.index == self._index + 1, "entries must be applied in order, exactly once"
         assert entry.stamp >= self._stamp, "log time must not decrease"
@@ -540,7 +539,7 @@ class KvMachine:
         is_step: bool = False,
     ) -> bytes:
         """Run a `command` that consists of one `operation`, and return its encoded Result. With
-        `is_step`, a sweep or a later command deletes the keys beyond one step.
+        `is_step`, a sweep or a later command deletes the keys beyond one step (see ``sweep``).
         """
         result = Result()
         budget = self._budget(self._transactions.level)
@@ -625,8 +624,8 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Schedule the hashing for a state check, unless this release lacks the requested hash
-        format.
+        """Schedule the hashing by which replicas compare their state, unless this release lacks the
+        requested hash format.
         """
         self.hash_due = 0 < command.format <= HASH_FORMAT
         result = Result()
@@ -652,7 +651,7 @@ class KvMachine:
     # --- Read ---
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Run `query` on the applied state. Return a RunningScan if it needs several steps."""
+        """Run `query` on the applied state. A query of several steps returns a RunningScan."""
         log_time = max(log_time, self._stamp)
         try:
             if self._leases.may_have_overdue_keys(log_time) and self._waits_for_expiry(query):

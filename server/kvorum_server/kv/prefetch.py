@@ -168,7 +168,7 @@ def _can_stop_early(command: Submission) -> bool:
 
 
 class DryRun:
-    """Reads the rows that requests will need. Its generators yield to continue in a later turn."""
+    """The simulation of the requests. Its generators yield to continue in a later turn."""
 
     def __init__(
         self, rows: PrefetchedRows, space: int, leases: LeaseTable, config: Config, step_keys: int

@@ -91,9 +91,7 @@ class Queries:
         self._timeline.set_limits(config)
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
-        """Return the result of `query`, or a RunningScan if its range needs several steps. May
-        raise Rejection.
-        """
+        """Run `query`. May raise Rejection."""
         arm = query.WhichOneof("query")
         if query.consistency == Query.STALE:
             if self._locks.held and query.staleness_ms_max:
@@ -128,8 +126,8 @@ class Queries:
                 )
 
     def _check_locks(self, kind: str | None, query: Query, log_time: int) -> None:
-        """Raise LOCKED, with `log_time` for the client's retry, if `query` reads the current value
-        of a key that is locked for writing, or asks to wait for prepared transactions that write.
+        """Raise LOCKED if `query` reads the current value of a key that is locked for writing, or
+        asks to wait for prepared transactions that write.
         """
         try:
             if kind == "get" and not query.get.revision:

@@ -27,17 +27,14 @@ From feature level 7, private leases have three tables of their own (see ``sessi
 
 Terms in the list above:
 
-* An *escaped key* is a user's key, encoded so that a suffix does not change its sort order.
 * *Last revision* is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
-* A *trailer* holds the wall-clock time and the authors of an entry (see ``versions/timeline.py``),
-  and the leases of the events in its row (see ``versions/event_leases.py``).
+* For the *trailer*, see ``versions/timeline.py`` and ``versions/event_leases.py``.
 * A *chunk* is one row of the event table. The events of one entry are packed into one or more
   numbered chunks.
-* A *version* is a header followed by a key's value. The header holds the create and mod revisions,
-  the *version counter* (etcd's ``version`` field), the lease id, and the chunk number and offset of
-  the event that wrote the value.
+* A *version* is a header (``VERSION``) followed by a key's value. The *version counter* in the
+  header is etcd's ``version`` field.
 * A *summary* holds only the first four fields of that header. It is the current row of a large
   value that was written at feature level 5. A large value written at a later level is in the value
   table, and its versions hold only a *reference* to it (see ``versions/large_values.py``).
@@ -56,16 +53,15 @@ A current row and its event contain identical copies of the version, unless the 
 delete creates an event with version counter 0 and no value, and a *tombstone* in the history table.
 
 A small value is stored twice: as the current version and in its event. When the value is
-replaced, its history row normally holds only a *pointer*: the chunk and offset of that event, and
-the revision that replaced the value.
+replaced, its history row normally holds only a *pointer* to that event (``POINTER``).
 
 Following a pointer takes two steps, because event rows are keyed by the last revision of their
 entry. First, scan the event table from the revision that wrote the value. The first row found
 belongs to the entry that wrote the value. Second, read the event at the pointer's chunk number and
 offset within that entry.
 
-Compaction may need to delete an event whose value is still readable. It first replaces the pointer
-with an *inline* copy of the version (see ``versions/compaction.py``).
+Compaction may need to delete an event whose value is still readable. The pointer is then first
+replaced with an *inline* copy of the version (see ``versions/compaction.py``).
 
 Integers are big-endian so that they sort correctly. A golden file tests these formats.
 """
@@ -83,9 +79,6 @@ byte offset of the event that wrote it.
 """
 
 SUMMARY: Final = struct.Struct(">qqqq")
-"""A summary, which is also the start of every version: create revision, mod revision, version
-counter and lease id.
-"""
 
 EVENT: Final = struct.Struct(">qII")
 """An event's header: previous revision (0 if none), key length, and length of the new version."""
@@ -99,7 +92,6 @@ HAS_TRAILER: Final = 1 << 63
 TRAILER_LENGTH: Final = struct.Struct(">I")
 
 EVENT_KEY: Final = struct.Struct(">qH")
-"""An event row's key: the last revision that its entry wrote, and the chunk number."""
 
 REVISION: Final = struct.Struct(">q")
 
@@ -111,7 +103,6 @@ offset of its event.
 """
 
 SESSION_KEY: Final = struct.Struct(">QQ")
-"""The key of a session row: the session id and the index of the log entry that wrote it."""
 
 SESSION_ROW: Final = struct.Struct(">QQI")
 """A session row's header: stamp, ``acknowledged_below`` and the number of results."""
@@ -132,7 +123,6 @@ TTL_INDEX: Final = struct.Struct(">QQ")
 TTL_COUNT: Final = struct.Struct(">Q")
 
 OWNER: Final = struct.Struct(">Q")
-"""The optional last field of a session or lease row."""
 
 PREPARED_ROW: Final = struct.Struct(">Q")
 """A prepared row's header: the stamp of the entry that acquired the locks. The ``Prepare`` message
@@ -140,7 +130,6 @@ follows, with each increment replaced by a put of its result.
 """
 
 DECIDED_KEY: Final = struct.Struct(">Q16s")
-"""A decided row's key: ``not_after`` and the transaction id. The earliest deadline sorts first."""
 
 DECIDED_ROW: Final = struct.Struct(">BQI")
 """A decided row's header: outcome, stamp and primary. The groups that have not confirmed the
@@ -152,7 +141,6 @@ PARTICIPANT: Final = struct.Struct(">I")
 REQUEST_PERIOD: Final = struct.Struct(">Q")
 
 REQUEST_BYTES: Final = struct.Struct(">Q")
-"""The total size of the stored request ids and results."""
 
 REVISION_MAX: Final = 2**63 - 1
 

@@ -37,7 +37,7 @@ class Moment(NamedTuple):
     time_us: int = 0
     """The entry's Unix time."""
     run_start: int = 0
-    """The first revision of the entry's run (see ``versions/timeline.py``)."""
+    """The first revision of the entry's run."""
 
 
 def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
@@ -136,9 +136,9 @@ class TimelineQueries:
     def revision_at(self, query: TimeQuery) -> Result:
         """Return the revision that was current at ``query.time_us``, unless that is uncertain.
 
-        The runs (see ``versions/timeline.py``) are searched newest first. If their times contradict
-        each other, the result instead names a revision whose time is probably wrong, and the range
-        in which the wanted revision lies.
+        The runs are searched newest first. If their times contradict each other, the result instead
+        names a revision whose time is probably wrong, and the range in which the wanted
+        revision lies.
         """
         result = Result()
         answer = result.time

@@ -39,7 +39,7 @@ class DeadlineHeap:
         heappush(self._heap, (deadline, identity))
 
     def pop(self, log_time: int) -> int | None:
-        """Remove the earliest entry and return its id, unless it is later than `log_time`.
+        """Remove the earliest entry and return its lease id, or None if none is due at `log_time`.
 
         If that lease exists, the caller must push it again, or the lease would never expire.
         """
@@ -74,6 +74,5 @@ class DeadlineHeap:
             self._moved.clear()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if ``clean`` has not kept up with the useless entries."""
         size_max = 2 * len(self._leases) + SLACK + self._excess_max
         assert len(self._heap) + len(self._old) <= size_max, "the heap is too large"

@@ -75,7 +75,6 @@ def timestamp_command() -> Submission:
 
 
 TIMESTAMP_PAYLOAD = CommandBatch(submissions=[timestamp_command()]).SerializeToString()
-"""The payload of an entry that has only this no-op."""
 
 
 def id_offset_of(group: int, level: int) -> int:
@@ -153,7 +152,7 @@ class LeaseTable:
         self._leases_max = config.leases_max
         self._keys_max = config.lease_keys_max
         self.due_max = min(config.range_keys_max, STEP_KEYS_MAX)
-        """The maximum number of leases in one expiry command."""
+        """The maximum number of leases that ``due`` returns per step."""
         self.lag_ms = 0
         """On the leader: how late the most overdue lease was at the last call of ``due``."""
         self.enforces_ttls = False
@@ -482,7 +481,9 @@ class LeaseTable:
         return self._indexed_keys[identity]
 
     def iter_keys(self, identity: int, first: bytes = b"") -> Iterator[bytes]:
-        """Yield a lease's keys from `first` on. Leases must not change during the iteration."""
+        """Yield a lease's keys from `first` on. The rows are read lazily, so leases must not change
+        during the iteration.
+        """
         prefix = self._key_prefix + LEASE_ID.pack(identity)
         end = self._key_prefix + LEASE_ID.pack(identity + 1)
         for key, _ in self._overlay.scan(prefix + (escape(first) if first else b""), end):

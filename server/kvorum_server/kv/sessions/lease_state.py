@@ -11,9 +11,8 @@ class LeaseState(NamedTuple):
     ttl_ms: int
     deadline: int
     is_ending: bool
-    """Whether the lease has expired or was revoked. It exists until all its keys are deleted."""
     is_private: bool
-    """Whether the server created the lease for a put with a TTL. The lease ends with its key."""
+    """A private lease ends with its key."""
     keys: int
     """The number of attached keys. It is not stored in the lease's row."""
     owner: int = 0

@@ -5,8 +5,7 @@ any node, attaches a ``RequestId`` instead. The group stores the id with the res
 errors. Only LOCKED is not stored, because a retry must then run the command again.
 
 Log time is divided into periods of ``request_id_retention_ms``. An id is looked up in the current
-and the previous period, so it is retained for between one and two periods. Applying a log entry
-also deletes a bounded number of expired ids.
+and the previous period, so it is retained for between one and two periods.
 
 The ids and results are in the storage engine. Only their total size is kept in memory.
 """
@@ -153,9 +152,7 @@ class RequestIds:
 
     def find(self, request: RequestId, user: int = 0) -> bytes | None:
         """Return the stored result of `request`, or an encoded error if its id was used for a
-        different command or the table is full.
-
-        After None, the caller applies the command and passes its result to ``keep``.
+        different command or the table is full. Return None if the command should run.
         """
         # Also look for a result stored without a user, because auth may have been enabled since the
         # first attempt.
@@ -182,7 +179,6 @@ class RequestIds:
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
-        """Store `result` for the retries of `request`, unless it is a LOCKED error."""
         if Result.FromString(result).error.code == ErrorCode.LOCKED:
             return
         key = self._row_key(self._period, _name(request, user))

@@ -226,7 +226,7 @@ class SessionTable:
         self, session: Session, sequence: int, acknowledged_below: int
     ) -> bytes | None:
         """Return the stored result of a retry, or an encoded error if `sequence` is out of range or
-        the session is full. After None, the caller applies the command and calls ``Session.keep``.
+        the session is full. Return None if the command should run.
         """
         if acknowledged_below > session.acknowledged_below:
             session.acknowledge(acknowledged_below)

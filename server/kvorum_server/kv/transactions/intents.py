@@ -1,7 +1,6 @@
 """Validates a transaction's reads in one group, and prepares and applies its writes.
 
-Preparing turns each write into an *intent*: a put or delete that has passed all checks, so that it
-cannot fail at commit. Its key is locked, so no other write can change the key before then.
+An intent cannot fail at commit, because its key stays locked from the checks until then.
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart
@@ -170,7 +169,7 @@ class Intents:
                     lease = self._lease_of(put.key)
                 elif put.ttl_ms:
                     lease = self._leases.create(0, put.ttl_ms, part.owner, is_private=True)
-                elif lease and self._leases.find(lease) is None:  # it ended after the prepare
+                elif lease and self._leases.find(lease) is None:  # ended after the prepare
                     lease = 0
                     expired.append(put.key)
                 versions.put(put.key, put.value, lease)

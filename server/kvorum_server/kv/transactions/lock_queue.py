@@ -4,11 +4,10 @@ A request that needs a locked key is rejected with LOCKED, and its client retrie
 load, every retry could find a newer lock. The leader therefore keeps a first-in, first-out queue
 with two kinds of entries: reservations and waiters.
 
-A *reservation* is a request for priority on a set of keys. A backup makes one, and so does a
-transaction that has failed several times. At first a reservation delays only later reservations.
-The client *activates* it once the client is first in the queues of all groups that it needs. From
-then on, conflicting new locks must wait too, and so must writes to the keys that the
-reservation reads.
+A reservation requests priority on a set of keys. At first it delays only later reservations.
+The client *activates* the reservation after reaching the front of the queue in every group that
+the client needs. From then on, conflicting new locks must wait too, and so must writes to the keys
+that the reservation reads.
 
 A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
 the keys that the request reads and writes. The next reservation of those keys must wait for the
@@ -58,8 +57,8 @@ that keeps failing from blocking the others forever.
 """
 
 WRITE_DELAY_MS_MAX = 2000
-"""The longest time for which a reservation blocks plain writes. A slow transaction must not make
-them exceed the default timeout of five seconds.
+"""The longest time for which a reservation blocks ``PLAIN_WRITES``. A slow transaction must not
+make them exceed the default timeout of five seconds.
 """
 
 ENTRIES_MAX = 2048
@@ -206,9 +205,7 @@ class LockQueue:
             self._remove(entry)
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
-        """Add or extend the waiter of a request that was rejected with LOCKED, unless the queue is
-        full or an abandoned lock blocks the request.
-        """
+        """Add or extend a waiter, unless the queue is full or an abandoned lock conflicts."""
         # An abandoned lock is held until it times out. Queueing this request would block other
         # requests for all that time, and would not release the lock any sooner.
         if self._is_blocked_by_abandoned_lock(footprint, log_time):
@@ -403,7 +400,6 @@ class LockQueue:
         reservation = self._entries.get(ticket_of(step.transaction.number))
         if reservation is not None:
             return reservation
-        # A blocked request has no id in the queue. Its retry is recognized by using the same keys.
         waiter = self._entries.get(footprint)
         # A client that can reserve must not use the priority of a client that cannot.
         is_foreign = waiter is not None and waiter.has_yielded and submission.may_reserve

@@ -47,8 +47,7 @@ from kvorum_server.types import GroupId
 class InDoubt:
     """A transaction of which the participant `group` has no record.
 
-    That group has deleted the record after either a commit or an abort. This group queries the
-    other participants, and aborts the transaction if none of them reports a commit.
+    This group queries the other participants for the outcome (see ``Phases._pre_commit_request``).
     """
 
     group: GroupId
@@ -77,7 +76,7 @@ class Phases:
         self._prefix = table_prefix(space, Table.PHASE)
         self._phases = self._load()
         self._in_doubt: dict[bytes, InDoubt] = {}
-        """On the leader: the transactions whose outcome it is querying, by id."""
+        """On the leader: the transactions whose outcome is being queried, by id."""
 
     def __contains__(self, number: bytes) -> bool:
         return number in self._phases
@@ -109,7 +108,7 @@ class Phases:
         return tuple(group for group in self._phases[number].participants if group != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
-        """Return whether this group has pre-committed, and so cannot abort on its own."""
+        # This group is always the first in `confirmed`.
         return bool(self._phases[number].confirmed)
 
     def pre_commit(self, number: bytes, stamp: int) -> None:
@@ -140,10 +139,8 @@ class Phases:
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
                 continue
-            # A group that has not pre-committed may abort on its own. It waits while the
-            # transaction still has a reservation. After the pre-commit, the outcome depends on the
-            # other participants.
-            if not phase.confirmed:
+            if not phase.confirmed:  # this group has only prepared
+                # A transaction that still has a reservation is not dropped.
                 if number not in in_flight and not queue.is_reserved(ticket_of(number), log_time):
                     drop = Submission(drop=Drop(transaction=phase.transaction))
                     yield DeferredRequest(number, self._group, drop, _ignore_response)

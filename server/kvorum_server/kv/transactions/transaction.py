@@ -453,15 +453,13 @@ class Transactions:
             return ABORTED
         if self.stamp <= identity.not_after:
             return PENDING
-        if identity.not_after < self._forgotten_before:  # under an earlier, shorter retention
+        if identity.not_after < self._forgotten_before:
             return FORGOTTEN
         retention = self._config.transaction_outcome_retention_ms
         return ABORTED if self.stamp <= identity.not_after + retention else FORGOTTEN
 
     def _deadline_is_too_far(self, identity: TransactionId) -> bool:
-        """Return whether the deadline is more than ``transaction_ms_max`` in the future. Call this
-        only in the primary, because the deadline is in its log time.
-        """
+        """Call this only in the primary, because the deadline is in its log time."""
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
     def settle(self, settle: Settle, result: Result, _: Budget) -> None:
