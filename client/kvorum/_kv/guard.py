@@ -24,8 +24,8 @@ class Loss(asyncio.Event):
     """An event that is set when a lock or lease is lost. The thread-safe `is_set` reports an expiry
     even before `LeaseKeeper` has noticed it, for example while the event loop is blocked.
 
-    Unlike its base class, it works in successive event loops. `resume` restarts the renewals that
-    detect a loss, in case `wait` is the first use of the client in a new loop.
+    Unlike `asyncio.Event`, a `Loss` works in successive event loops. `resume` restarts the renewals
+    that detect a loss, in case `wait` is the first use of the client in a new loop.
     """
 
     def __init__(self, resume: Callable[[], None]) -> None:

@@ -1,4 +1,4 @@
-"""The dict type that `get_many` and `put_many` return. It accepts `str` and `bytes` keys."""
+"""The result type of requests for many keys."""
 
 from typing import Any, TypeVar, overload
 

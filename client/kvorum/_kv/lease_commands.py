@@ -118,8 +118,8 @@ class LeaseMethods(KeyValue):
 
         Keys are usually deleted immediately. Some deletions are delayed if the lease has thousands
         of keys, or if a transaction or a backup has locked a key. This method waits for the delayed
-        deletions. If `timeout` passes first, it returns normally, and the cluster still deletes the
-        remaining keys.
+        deletions. If `timeout` passes first, the method returns normally, and the cluster still
+        deletes the remaining keys.
 
         Args:
             lease: The id of the lease.
@@ -162,7 +162,7 @@ class LeaseMethods(KeyValue):
         max_staleness: Duration | None = None,
         timeout: Duration | None = None,
     ) -> LeaseInfo | None:
-        """Return the state of a lease. The result lists the lease's keys unless `of_key` is given.
+        """Look up a lease. The result lists the lease's keys unless `of_key` is given.
 
         Args:
             lease: The id of the lease.
@@ -345,7 +345,7 @@ class _Broadcast:
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
         """Return whether `lease` is from `grant_lease`, and so must exist in every partition. If
-        its id does not show that, read it from one of `groups`.
+        the id does not show that, read the lease from one of `groups`.
         """
         if lease >= MANAGED_LEASE_MIN:
             return False  # the lease of a `Lease` object or a lock exists only where it is used
@@ -360,5 +360,5 @@ class _Broadcast:
                 "only some of the partitions",
                 error,
             ) from error
-        # A put with a ttl creates a private lease in the partition of its key only.
+        # A private lease exists only in the partition of its key.
         return info is None or not info.private

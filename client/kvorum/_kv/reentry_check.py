@@ -10,9 +10,10 @@ from kvorum._errors import InvalidRequest
 
 
 class ReentryCheck:
-    """Raises `InvalidRequest` if an object is entered while it is in use.
+    """Raises `InvalidRequest` with `message` for a second entry.
 
-    The object runs its `__aenter__` code inside `with check:`, and calls `check.leave()` on exit.
+    The protected object runs its `__aenter__` code inside `with check:`, and calls `check.leave()`
+    on exit.
 
     >>> check = ReentryCheck("this Job object is already in use")
     >>> with check:

@@ -1,8 +1,7 @@
 """Find the revisions at a wall-clock time, and list past changes.
 
-From feature level 6 on, a leader dates each revision with its own clock. Earlier revisions are
-undated. A revision is misdated if its time contradicts the times of the others. A point is either a
-revision or a time.
+A revision is *misdated* if its time contradicts the times of the other revisions. A *point* is
+either a revision or a time.
 """
 
 import asyncio

@@ -2,7 +2,8 @@
 
 The client, not the serving node, chooses the start revision of a watch. Any node can therefore
 resume the watch after a failure. If the application gives no start revision, the client reads the
-current revision. That read is linearizable, except for a view with `max_staleness`.
+current revision. That read is linearizable, except for a view (`_recipes.view`) with
+`max_staleness`.
 
 The module `_core.watch_registry` assigns watches to nodes and buffers their events. A watch closes
 itself when it is garbage collected, in any thread.
@@ -90,7 +91,7 @@ class Watch:
         self._start_revisions: dict[int, int] = {}
         self.checks_silence = False
         """Whether a recipe waits for this watch. The watch then moves away from a lagging node, and
-        prefers the leader if the recipe waits often.
+        prefers the leader if the client's recipes wait often.
         """
         self._staleness_ms_max: int | None = None
         """If set, any replica within this bound may supply the start revision and its items."""

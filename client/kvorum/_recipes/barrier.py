@@ -129,12 +129,12 @@ class Barrier:
 class DoubleBarrier:
     """A barrier that makes a fixed number of clients (parties) start and finish a block together.
 
-    Each party uses its own instance.
+    Each party needs its own instance, because an instance runs only one block at a time.
 
     Created by `AsyncClient.double_barrier`; do not construct it directly. The `async with` block
     starts when all parties have arrived, and exits when all have finished. A block that raises
-    exits immediately. If this party's lease is lost, the others may leave without it; `lost` is
-    then set and the block raises `LeaseLost` on exit.
+    exits immediately. If this party's lease is lost (see `lost`), the block raises `LeaseLost` on
+    exit.
 
     Example::
 

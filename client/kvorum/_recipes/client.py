@@ -32,7 +32,7 @@ class UpdateTurn:
 
 
 class RecipeClient(KeyValue):
-    """The client that recipes use. It also renews their leases and stores their shared state."""
+    """A key-value client that also renews the leases of recipes."""
 
     def __init__(self, caller: Caller) -> None:
         super().__init__(caller)

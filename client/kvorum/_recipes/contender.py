@@ -41,7 +41,7 @@ TOKEN_DIGITS = 16
 
 
 class Contender:
-    """A key with its own lease: an entry in a wait queue, or a consumer's claim on a job.
+    """An entry in a wait queue, or a consumer's claim on a job.
 
     `written` is the result of the put that created the key. `keep` starts renewing the lease.
     """

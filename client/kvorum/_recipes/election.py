@@ -33,7 +33,7 @@ from kvorum._types import Bytes, Duration, Participant
 
 @traced("election.", "_client.caller")
 class Leadership(Lock):
-    """A candidate in an election. Its `async with` block runs once it has become the leader.
+    """A candidate in an election. Its `async with` block runs once the candidate is the leader.
 
     Created by `Election.campaign`; do not construct it directly. It is a `Lock`: `token`, `lost`
     and `LockLost` have the same meaning. Leaving the block resigns.
@@ -95,7 +95,7 @@ class Election:
         return f"<Election {self._name!r}>"
 
     def campaign(self, value: Bytes = "") -> Leadership:
-        """Create a candidate, whose `async with` block starts once the candidate is the leader.
+        """Create a candidate for this election.
 
         Args:
             value: Identifies the candidate to observers, for example by its address.

@@ -1,9 +1,8 @@
 """Fencing lets a resource distinguish the current lock holder from earlier ones.
 
 A process may pause between checking its lock and writing, so only the resource can reject a stale
-write. Every holder has a fencing token greater than all earlier ones, and the resource rejects a
-token lower than one it has seen. The check and the write must be atomic, or a newer holder could
-act between them.
+write. The resource's check of the fencing token and the write must be atomic, or a newer holder
+could act between them.
 """
 
 import asyncio
@@ -75,8 +74,8 @@ class FencedResource:
     def access(self, token: int) -> Iterator[None]:
         """Check a fencing token, and run a `with` block with exclusive access to the resource.
 
-        Other threads that call `access` on this object wait until the block ends. In a coroutine,
-        the block must not await, because another task's `access` would then block the event loop.
+        In a coroutine, the block must not await, because another task's `access` would then block
+        the event loop.
 
         Args:
             token: The caller's fencing token.

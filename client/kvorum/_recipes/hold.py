@@ -85,7 +85,8 @@ class Hold:
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
         """Return whether `caller` runs inside the function that acquired this disowned hold."""
         # Without a release, the hold lasts until the function that acquired it returns or calls
-        # `acquire` again. Until then, its callees may be using values that it read under the lock.
+        # `acquire` again. Until then, that function's callees may be using values that were read
+        # under the lock.
         # For `acquire`, the innermost function is skipped, because its new call replaces the hold.
         running = caller.functions if is_block else caller.functions[1:]
         return bool(self.owner.functions) and self.owner.functions[0] in running
@@ -213,7 +214,7 @@ class Holds:
         hold.owner.retire()
 
     def disown(self, hold: Hold) -> None:
-        """Let the owner of a lost hold acquire the lock again without releasing it. Thread-safe.
+        """Let the owner of a lost hold acquire the lock again without a release. Thread-safe.
 
         The hold stays registered (see `DISOWNED_MAX`), so that a late release does not end another
         hold.

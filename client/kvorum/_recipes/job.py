@@ -24,8 +24,7 @@ class Job:
     Created by `Queue.take`; do not construct it directly. The job is deleted when the block ends
     normally, except as described in `Transaction.finish`. If the block raises, the job returns to
     the queue ahead of newer jobs, as the queue's `retry_delay` and `deliveries_max` allow. If the
-    consumer's lease is lost, another consumer may get the job; `lost` is then set and the block
-    raises `LeaseLost` on exit.
+    consumer's lease is lost (see `lost`), the block raises `LeaseLost` on exit.
 
     Outside the block, all properties except `lost` raise `InvalidRequest`.
     """

@@ -5,8 +5,8 @@ consumers are both ordered by arrival, and the k-th consumer gets the k-th free 
 sees both lists, so consumers that register together claim different jobs. A consumer that finds
 free jobs and no waiting consumer claims a job without registering, which is a *direct claim*.
 
-A claim is a txn that checks that the job is still free. The preceding reads therefore need not wait
-for transactions, and a client that dies during a commit does not stop the other consumers.
+Each claim checks that the job is still free. The preceding reads therefore need not wait for
+transactions, and a client that dies during a commit does not stop the other consumers.
 """
 
 from asyncio import CancelledError, Future
@@ -143,8 +143,7 @@ class Claims:
             try:
                 return await self._wait(contender, timer)
             except (DeadlineExceeded, Locked):
-                # A stalled transaction must not suspend the caller's timeout.
-                timer.begin()
+                timer.begin()  # as in `_take_directly`
                 raise
 
         try:

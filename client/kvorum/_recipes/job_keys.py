@@ -10,11 +10,11 @@ failed/<job>          The job has reached `deliveries_max`. Stores its last erro
 payload/<job>         Stores the job's value.
 deliveries/<job>      Stores the job's delivery count.
 
-The *line* is the range `line/`. Every take reads it, so delayed and failed jobs are outside it. The
-first two kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
+Every take reads the range `line/`, so delayed and failed jobs are stored elsewhere. The first two
+kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
 
 A job in the line has only the keys that it had in release 0.5, so a consumer of that release can
-finish it. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
+finish the job. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
 """
 
 from collections.abc import Iterable
@@ -50,7 +50,7 @@ class Keys:
     def appends(self, value: bytes, due_ms: int | None) -> list[wire.Put]:
         """Return the puts that add a job, the payload first.
 
-        The puts are sequential: the node appends a number to each key, which becomes the job's id.
+        The suffix that these sequential puts append becomes the job's id.
         """
         entries: list[tuple[bytes, bytes]] = [(self.payload, value)]
         if due_ms is None:

@@ -102,7 +102,7 @@ class Repair:
         return QueueCounts(max(0, in_line - running), running, delayed, failed, consumers)
 
     async def _read(self, ranges: Iterable[Range]) -> list[ScanResult]:
-        """Return the first page of each of `ranges`, without waiting for transactions."""
+        """Return the first page of each of `ranges`."""
         caller = self.client.caller
         queries = [Query(range=read) for read in ranges]
         for query in queries:

@@ -55,7 +55,7 @@ class Schedule:
         self._waiters = 0
         self._task: asyncio.Task[None] | None = None
         self._revision = 0
-        """The revision of the latest check; 0 if it failed."""
+        """The revision of the latest check; 0 if that check failed."""
         self._earliest: bytes | None = None
         """The key of the earliest job that was not due at the latest check."""
         self._due_at = math.inf
