@@ -44,7 +44,7 @@ class TypedClient(Generic[T]):
     Created by `AsyncClient.typed`; do not construct it directly. It shares that client's
     connections and needs no closing. Arguments and errors have the same meaning as in the
     `AsyncClient` method of the same name. For other operations and options, such as `delete_range`
-    or `keys_only`, use the client itself.
+    or `keys_only`, use the `AsyncClient`.
     """
 
     def __init__(self, client: TypedBase, codec: Codec[T]) -> None:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 class ArchivedSelection:
     """Filters for the changes of `key` in `namespace`, in the archive at `location`.
 
-    `since` and `until` are inclusive revisions or times. `author` is an `author_label`.
+    `since`, `until` and `author` are as in `history.Selection`.
     """
 
     location: str

@@ -161,9 +161,8 @@ class Selection:
         return self.since <= await self.timeline.compacted_revision(group)
 
     async def _revision_at(self, group: int, moment: datetime) -> int:
-        """Return the revision of `group` at `moment`, or 0 if it is unknown.
-
-        An error is suppressed, because the history must stay readable if a clock was wrong.
+        """Return the revision of `group` at `moment`, or 0 if a compaction, a future `moment` or a
+        wrong clock makes the revision unknown.
         """
         with suppress(Compacted, FutureRevision, InvalidRequest):
             results = await replace(self.timeline, groups=(group,)).resolve(to_microseconds(moment))

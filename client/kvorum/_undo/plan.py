@@ -40,7 +40,7 @@ ROW_OVERHEAD_BYTES = 48
 
 
 class Row(NamedTuple):
-    """One step of a revert. `value` is None for a delete or a skip."""
+    """A `RevertStep` with the further fields that its write needs."""
 
     action: Action
     key: bytes
@@ -94,8 +94,8 @@ class RevertStep(NamedTuple):
         action: `"restore"` for a key that was deleted, `"change"` for one whose value differs or
             that got a lease, `"delete"` for one that did not exist, or `"skip"` for one that had a
             lease or is new and has one. With `with_ttl`, a key that had a TTL and would still exist
-            is restored or changed, unless it has kept that TTL. If it would have expired but is now
-            permanent, it is deleted.
+            is restored or changed, unless it has kept that TTL. A key that would have expired but
+            is now permanent is deleted.
         key: The key.
         value: The value to write, or None for a delete or a skip.
     """
@@ -125,8 +125,8 @@ class Revert:
         authors: With `dry_run`, the author of the last change of each key to write, if the history
             has that change. With more than 500 keys, further authors may be missing.
         warnings: Messages about a doubtful target, pattern or backup, or about skipped keys.
-        conflicts: The keys that were not written because they changed after the *preview*, the
-            moment at which `revert` compared them with the earlier state.
+        conflicts: The keys that were not written because they changed after `revert` compared
+            them with the earlier state (the preview).
     """
 
     # Older pickles lack these attributes.
@@ -413,7 +413,6 @@ class BackupSelector:
 
 
 async def read_backup(file: BinaryIO, selection: RevertSelection, namespace: bytes) -> BackupState:
-    """Verify the whole backup, and return the state of the selected keys."""
     try:
         selector = BackupSelector(file, selection, namespace)
         for _ in selector.read():

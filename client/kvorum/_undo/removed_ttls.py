@@ -126,7 +126,6 @@ class RemovedTtls:
             yield f"skipping {keys} that {reason}, such as {repr(key[:60])[1:]}"
 
     def _skip(self, key: bytes, reason: str) -> int:
-        """Count `key` for the warnings, and return the deadline 0."""
         count, first = self._skips.get(reason, (0, key))
         self._skips[reason] = count + 1, first
         return 0

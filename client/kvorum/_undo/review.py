@@ -1,4 +1,4 @@
-"""Complete the result of `revert(dry_run=True)`, the *preview*, with authors and warnings.
+"""Complete the preview of a revert with authors and warnings.
 
 The warnings point out a pattern that matches no key, and signs that the user has chosen the wrong
 *target*, the revision or time to revert to.

@@ -1,6 +1,6 @@
 """Validate the target of a revert, find its time, and list the changes around it.
 
-A *point* is a revision or a time. `_kv/timeline.py` defines dated and undated revisions.
+A *point* is a revision or a time. The *target* is the point to revert to.
 """
 
 from collections.abc import AsyncIterator
@@ -134,8 +134,8 @@ def lower_bound(result: TimeResult) -> int:
 
 
 async def _resolve(timeline: Timeline, group: int, time_us: int) -> TimeResult:
-    """Resolve `time_us` in `group`. Unlike `Timeline.resolve`, accept misdated revisions.
+    """Resolve `time_us` in `group`. Unlike `Timeline.resolve`, tolerate a wrong clock.
 
-    A revert to a revision is the remedy for a wrong clock, so it must work despite such a clock.
+    A revert to a revision is the remedy for such a clock, and must not fail because of it.
     """
     return (await replace(timeline, groups=(group,)).query_time(time_us))[group]

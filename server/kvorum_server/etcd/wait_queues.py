@@ -80,7 +80,7 @@ class Candidate:
     mod_revision: int
     revision: int
     predecessor: bytes
-    """The key just ahead in the queue. Empty for the first key, which is the owner."""
+    """The key just ahead in the queue. Empty for the owner."""
 
 
 class _NextEvents:
@@ -197,9 +197,7 @@ class WaitQueues:
         return candidate
 
     async def _leave(self, context: Context, joined: Candidate) -> None:
-        """Delete the key of a failed or cancelled call, unless the client held the lock before the
-        call, or a retry has written the key again.
-        """
+        """Delete the key of a failed or cancelled call, unless another call relies on it."""
         if not joined.predecessor and joined.create_revision < joined.revision:
             return  # an earlier call has made this lease the owner
         request = etcd.TxnRequest()
@@ -252,7 +250,6 @@ class WaitQueues:
 def _find(
     queue: Sequence[etcd.KeyValue], key: bytes, lease: int, revision: int
 ) -> Candidate | None:
-    """Return the candidate with `key` in `queue`, which was read at `revision`, or None."""
     predecessor = b""
     for entry in queue:
         if entry.key == key:

@@ -73,8 +73,8 @@ def _describe_lease(
     page: ChangePage, identity: int, record: EventLeases | None, leases: LeaseTable
 ) -> None:
     """Add the lease `identity` to `page`. An event from below feature level 8 has no `record` (see
-    ``kv/versions/event_leases.py``), so its lease is omitted if that has since expired or been
-    revoked.
+    ``kv/versions/event_leases.py``), so its lease is added only if the lease has not yet expired or
+    been revoked.
     """
     if record is not None:
         # An archiver of release 0.5 ignores the record in the change, so it needs this copy.

@@ -1,8 +1,7 @@
 """Validation of commands before they enter the log.
 
-The leader checks every command from a client before appending it. A command that exceeds a limit,
-uses a reserved key or is self-contradictory is rejected with a typed error and is never logged. The
-checks do not read the partition's state. Apply does not repeat these checks, but it is
+The leader rejects a client's command that exceeds a limit, uses a reserved key or is
+self-contradictory. The checks do not read the partition's state. Apply does not repeat them, but is
 deterministic for any input.
 """
 

@@ -1,8 +1,9 @@
 """The locks that prepared transactions hold until they finish.
 
-A prepared transaction holds an *exclusive* lock on every key that it will write and a *shared* lock
-on every key and range that it has read. A sequential put locks every key that it may create. Its
-suffix is assigned only at the commit, so the put can share that lock with other sequential puts.
+A prepared transaction holds an *exclusive* lock (a *write lock*) on every key that it will write
+and a *shared* lock on every key and range that it has read. Keys that do not exist can be locked
+too, which prevents phantom reads. A sequential put locks every key that it may create. Its suffix
+is assigned only at the commit, so the put can share that lock with other sequential puts.
 
 Locks block not only other transactions, but also plain puts and gets. A conflicting command is
 rejected as LOCKED instead of waiting, so deadlocks are impossible. A query holds no locks, and may
@@ -133,9 +134,7 @@ class LockTable:
     def may_write(self, key: bytes, is_append: bool = False) -> bool:
         """Return whether `key` is free of all locks, including those on ranges.
 
-        Keys that do not exist can be locked too, which prevents phantom reads. `is_append` means
-        that the write is a sequential put, which the shared locks of other sequential puts do not
-        block.
+        `is_append` means that the write is a sequential put, which ignores a shared ``AppendLock``.
         """
         return (
             key not in self._writers
@@ -145,9 +144,7 @@ class LockTable:
         )
 
     def may_read_range(self, start: bytes, range_end: bytes) -> bool:
-        """Return whether no key in [`start`, `range_end`) has a write lock. Locks on keys that do
-        not exist yet also count.
-        """
+        """Return whether no key in [`start`, `range_end`) has a write lock."""
         # Unlike `may_read`, this cannot ignore locks acquired after the read started. Suppose that
         # a transaction locks key A here and commits in another partition. Its client then writes
         # key B, before A is updated here. A range read would return the new B with the old A. To

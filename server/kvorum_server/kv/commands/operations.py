@@ -109,10 +109,8 @@ class Operations:
         return key
 
     def check_written(self, key: bytes) -> None:
-        """Raise Rejection if the current txn has already written `key`.
-
-        This check is for keys that are known only when the txn runs, such as a generated key or the
-        keys of a revoked lease.
+        """Reject a duplicate write that ``Admission`` cannot detect, because it involves a key that
+        is known only when the txn runs: that of a sequential put or of a revoked lease.
         """
         if self._versions.has_written(key):
             raise duplicate_key()
@@ -172,7 +170,7 @@ class Operations:
             scanned_bytes += len(version)
         if next_key and delete.atomic:
             raise too_large()
-        # From feature level 6, one step may delete fewer keys than the command may cover. The sweep
+        # From feature level 6, a command may cover more keys than it may delete directly. The sweep
         # then deletes the listed keys, and the loop below only counts and reports them.
         is_swept = bool(delete.range_end) and len(to_delete) > budget.direct_keys_left
         if is_swept:
@@ -282,8 +280,8 @@ class Operations:
         raises LOCKED before any deletion.
         """
         sweep = self._sweep
-        # Even a few keys can exceed the byte limit of one step, if they have large values from
-        # below feature level 6.
+        # Even a few keys can exceed the byte limit of one step of a sweep, if they have large
+        # values from below feature level 6.
         may_need_steps = budget.keys_left < count or (sweep.has_own_budget and not whole)
         # A lease that exceeds the limit of a sweep is deleted by several commands instead.
         if may_need_steps and count <= budget.sweep_keys_left:
@@ -311,7 +309,7 @@ class Operations:
             sweep.drop_empty_ranges()
         return len(keys) - counted
 
-    # --- Reading inside a transaction ---
+    # --- Reading inside a txn ---
 
     def check_compare(self, compare: Compare) -> None:
         # The stored value of a locked key may be out of date, because the transaction that holds
@@ -381,9 +379,6 @@ def compacted(revision: int, compacted_revision: int) -> Rejection:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Count a key's previous `version` towards the response size. Raise Rejection if it does not
-    fit.
-    """
     if not budget.take(len(version)):
         raise Rejection(
             ErrorCode.LIMIT_EXCEEDED,

@@ -42,8 +42,8 @@ class OverdueKeys:
         for key in sorted(named_keys(command, command.WhichOneof("command"))):
             identity = self._overdue_lease(key, leases.stamp)
             if identity:
-                # A locked key cannot be deleted yet. Ending its lease keeps later transactions from
-                # locking the key again for a read (see `Intents.check_leases`).
+                # Ending the lease of a locked key keeps later transactions from locking the key
+                # again for a read (see `Intents.check_leases`).
                 leases.end(identity)
                 if self._locks.may_write(key):
                     deleted += versions.delete(key)

@@ -1,4 +1,4 @@
-"""Spreads a large atomic delete over several turns of the event loop. From feature level 6.
+"""Runs the sweep of a large atomic delete. From feature level 6.
 
 The command deletes the first keys, counts the others and returns its full result. The remaining
 ranges and leases are stored in the row ``SWEEP``, and are deleted in steps that join the command's
@@ -75,7 +75,6 @@ def too_large() -> Rejection:
 
 
 def spend_old_bytes(budget: Budget, size: int) -> None:
-    """Count `size` bytes towards ``OLD_BYTES_MAX``, and raise Rejection beyond that limit."""
     budget.old_bytes += size
     if budget.old_bytes > OLD_BYTES_MAX:
         raise Rejection(
@@ -114,7 +113,8 @@ class Sweep:
         self._key = table_prefix(versions.space, Table.META) + SWEEP
         self.has_own_budget = False
         """Whether the current entry has ``SWEEP_BUDGET_LEVEL``, from which the first step has its
-        own limits on keys and bytes.
+        own limits on keys and bytes, so that it does not use up the keys that the txn's other
+        operations may read or delete.
         """
         row = overlay.get(self._key)
         self.pending: list[Submission] = CommandBatch.FromString(row or b"").submissions[:]
@@ -133,8 +133,8 @@ class Sweep:
         for _, row in self.rows(query):
             count += 1
             weight += key_weight(row)
-            # A summary hides the size of its value, which the deletion must read from the large
-            # table. Those bytes are checked separately below.
+            # A summary (see `large_values`) hides the size of its value, which the deletion must
+            # read from `Table.LARGE`. Those bytes are checked separately below.
             has_summaries = has_summaries or len(row) == SUMMARY_BYTES
             # A range that fits into one step is accepted, whatever the size of its values.
             if weight > budget.sweep_keys_left and count > keys_left:
@@ -147,10 +147,8 @@ class Sweep:
             command = Submission()
             command.delete_range.key = delete.key
             command.delete_range.range_end = delete.range_end
-            # From feature level 7, the first step has a limit of its own, so that it does not use
-            # up the keys that the txn's other operations may read or delete. Pending commands run
-            # in order, so this range deletes nothing yet if another command is pending.
             if self.has_own_budget:
+                # Commands run in order, so this one deletes nothing yet if another is pending.
                 self._start(command, 0 if self.pending else keys_left, budget)
                 budget.step_keys_left = max(0, keys_left - count)
             else:
@@ -163,7 +161,7 @@ class Sweep:
         has_capacity = budget.keys_left > 0 and budget.step_bytes < DELETE_STEP_BYTES
         key = self._leases.indexed_key(identity) if has_capacity and self.has_own_budget else None
         if key and not self.pending and not self._locks.held:
-            # Fast path for a key with a TTL. It must behave like the code below.
+            # Fast path for a key with a TTL, with the same effect as the code below.
             before = self._versions.superseded_bytes
             self._versions.delete(key)
             budget.step_bytes += self._versions.superseded_bytes - before

@@ -86,9 +86,7 @@ class TtlPacing:
             left -= min(debt, share)
 
     def admit(self, submission: Submission, connection: int) -> Error | None:
-        """Charge `submission` to `connection`, or return an error if it must wait. A step of a
-        cross-partition transaction never waits.
-        """
+        """Charge `submission` to `connection`, or return an error if the command must wait."""
         keys = self._new_keys(submission, submission.WhichOneof("command"))
         if not keys:
             return None

@@ -79,9 +79,6 @@ class TxnExecution:
         self._budget = budget
 
     def run(self, txn: Txn, result: Result) -> None:
-        """Run `txn` and fill in `result`. If an operation fails, undo all changes and raise
-        Rejection.
-        """
         path = self._choose(txn)
         # Below feature level 6, compares and deletes share one limit.
         if not self._budget.sweep_keys_left:
@@ -153,9 +150,7 @@ class TxnExecution:
                 raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        # `Admission` has rejected duplicate writes to the keys that the command names. A check is
-        # needed here only after an operation whose keys were unknown then: a lease revocation or a
-        # sequential put.
+        # `Admission` has rejected duplicate writes among the keys that the command names.
         if self._has_unnamed_keys:
             self._operations.check_written(key)
 
