@@ -1,7 +1,7 @@
 """Writes the audit log: one JSON line per action, with its user, address and outcome.
 
 To rotate the log, rename its file; the next line creates a new one. A background thread does the
-writing, so a slow disk does not block requests. Lines that do not fit in its queue are dropped, and
+writing, so a slow disk does not block requests. Lines that do not fit in the queue are dropped, and
 a later line reports how many.
 """
 

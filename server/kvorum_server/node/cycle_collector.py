@@ -13,8 +13,8 @@ from collections.abc import Callable
 from weakref import WeakSet
 
 UNFREED_MIN = 32
-"""The smallest size of ``Listener.unfreed`` that starts a collection. A closed connection adds at
-most two objects to that set.
+"""The smallest size of ``Listener.unfreed`` (``transport/listener.py``) that starts a collection. A
+closed connection adds at most two objects to that weak set.
 """
 
 SECONDS_PER_UNFREED = 0.000125

@@ -16,8 +16,8 @@ failover does not remove it from a load balancer.
 """
 
 CAUGHT_UP_SECONDS = 2.0
-"""The replication lag, in seconds, up to which a follower counts as caught up. The lag is the time
-since the oldest unapplied entry was committed. A node with long election timeouts allows more lag.
+"""The replication lag, in seconds, up to which a follower always counts as caught up. The lag is
+the time since the oldest unapplied entry was committed.
 """
 
 BEHIND_SECONDS = 60.0
@@ -68,7 +68,7 @@ class LagTracker:
 
 
 class Health:
-    """Tracks whether a node is ready. `joins` returns whether it is joining a running cluster."""
+    """Tracks whether a node is ready. `joins` returns whether the node is joining a cluster."""
 
     def __init__(self, manager: ReplicaManager, joins: Callable[[], bool]) -> None:
         config = manager.config

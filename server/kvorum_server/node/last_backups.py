@@ -1,4 +1,4 @@
-"""Stores the times of the backups that this node has served in its data directory."""
+"""Stores in the data directory the times of the backups that this node has served."""
 
 import json
 from pathlib import Path

@@ -8,8 +8,8 @@ combinations cannot work:
 - A client whose response exceeds its queue of unsent replies is always disconnected.
 - A number too large for its field stops the node that writes it.
 
-The node replaces such a value with the nearest one that works and logs a warning. It still starts,
-because a warning is more useful to an operator than a node that is down.
+The node replaces such a value with the nearest one that works and logs a warning. The node still
+starts, because a warning is more useful to an operator than a node that is down.
 """
 
 from collections.abc import Callable, Sequence

@@ -61,7 +61,7 @@ class LocalMember:
 
     def follow(self, initial_cluster: InitialCluster | None, joins: tuple[str, ...]) -> bool:
         """Store the result of DNS discovery: the nodes of a new cluster, or the addresses of an
-        existing one. Return whether it has changed.
+        existing one. Return whether the result has changed.
         """
         before = self._initial_cluster, self.joins
         self._initial_cluster, self.joins = initial_cluster, joins

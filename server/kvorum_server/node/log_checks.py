@@ -19,8 +19,8 @@ INTERVAL_SECONDS = 600.0
 
 
 class LogChecks:
-    """Checks all segments periodically, with each comparison of the replicas' states, and after a
-    sync has failed to read one.
+    """Checks all segments periodically, with each state check (``replica/state_check.py``), and
+    after a sync has failed to read a segment.
 
     `run` exhausts an iterator in a background thread, and then calls the given callback.
     """
@@ -79,7 +79,7 @@ class LogChecks:
             self._check_before(check.number)
 
     def _replace(self, number: int) -> bool:
-        """Supersede the segment `number`. Return False to be called again later."""
+        """Replace the segment `number`. Return False if the log writer must retry this later."""
         logs: dict[GroupId, tuple[Entry, ...]] = {}
         for group, replica in self._replicas.items():
             log = replica.consensus.log

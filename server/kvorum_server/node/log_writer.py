@@ -155,9 +155,9 @@ class LogWriter:
 
     def _synced(self, newest: int | None) -> None:
         self._is_syncing = False
-        # `sync_ticks` reports this duration until the next sync. If it is far above the previous
-        # one, sync again at the next tick, so that one outlier does not make the disk look slow for
-        # long.
+        # `sync_ticks` reports this duration until the next sync. If the duration is far above the
+        # previous one, sync again at the next tick, so that one outlier does not make the disk look
+        # slow for long.
         self._probe_at = 0.0 if self._running_ticks > 2 * self._last_ticks + 2 else None
         self._last_ticks = self._running_ticks
         self._running_ticks = 0

@@ -20,7 +20,6 @@ get_logger = structlog.get_logger
 _ESCAPES = {
     code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n"
 }
-"""Maps each control character, except tab and newline, to its escape sequence in text logs."""
 
 
 def _escape_control_characters(

@@ -472,7 +472,6 @@ class Node:
             self._stopped.set_result(1)
 
     def _fail(self, error: BaseException) -> None:
-        """Stop the node because of `error`, unless it has already stopped."""
         if self._stopped.done():
             return
         if isinstance(error, StorageError):

@@ -1,8 +1,7 @@
 """The sans-I/O core of a node: processes events in batches and carries out their effects.
 
 A turn is scheduled when an event arrives, and processes all events that are queued by the time it
-runs. Turns therefore get larger under load instead of more frequent. The core connects the
-ReplicaManager to the log writer, the peer and client streams, and the per-tick checks.
+runs. Turns therefore get larger under load instead of more frequent.
 
 A driver supplies time, threads and connections: ``node.py`` uses asyncio, and the simulator uses
 virtual ones. Any exception from a method stops the node.
@@ -89,7 +88,7 @@ class Driver(Protocol):
         ...
 
     def sync(self, done: Callable[[], None]) -> None:
-        """Make the log durable, then call `done`."""
+        """Make the log durable."""
         ...
 
     def flush(self, done: Callable[[bool], None]) -> None:
@@ -105,7 +104,7 @@ class Driver(Protocol):
         ...
 
     def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
-        """Exhaust `steps` in a thread, then call `done`."""
+        """Exhaust `steps` in a thread."""
         ...
 
     def dial(self, address: str) -> None:
@@ -236,7 +235,6 @@ class NodeCore:
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Queue `event` for the next :meth:`turn`, and schedule that turn if necessary."""
         self._inbox.append(event)
         # Each forwarded write reports a commit index, and a turn for each would be expensive.
         # Unless a read waits for that index, the report stays queued until the next turn.
@@ -463,8 +461,7 @@ class NodeCore:
     def _is_taken(self, address: str) -> bool:
         """Return whether a cluster member other than this node is running at `address`.
 
-        Shortly after this node starts, a member registered at `address` counts as running even if
-        it has not connected yet.
+        During ``ADDRESS_GRACE_TICKS``, this includes a member that has not connected yet.
         """
         for identity, (name, known) in self.manager.directory.addresses().items():
             if known == address and identity != self.manager.identity:

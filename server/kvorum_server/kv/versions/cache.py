@@ -1,13 +1,13 @@
 """A cache of the current versions of recently used keys, which saves reads from the storage engine.
 
 All partitions of a node share one cache. They do not collide, because each storage key starts with
-a prefix that is unique to its replica.
+the space of its replica.
 
 The cache is never stale. Only a replica's own state machine writes its keys, and it calls ``put``
 or ``forget`` for every change before the next read.
 
 The cached rows of a deleted replica are not removed explicitly. They are never read again, because
-a running node never reuses a prefix, so they are evicted eventually.
+a running node never reuses a space, so they are evicted eventually.
 """
 
 from collections import OrderedDict

@@ -3,11 +3,13 @@
 Compaction is a cheap command in the log. It only raises the compacted revision C. Reads below C are
 rejected from then on.
 
-Each replica later deletes the obsolete rows in small batches. This cleanup does not go through the
-log, so the result of a command must never depend on how far the cleanup has progressed.
+The cleanup runs later and does not go through the log, so the result of a command must never depend
+on how far the cleanup has progressed.
 
 The cleanup keeps the watch events of revision C itself, because etcd clients may start a watch at
-C. It does delete the old values that were overwritten or deleted at C.
+C. The old values that were overwritten or deleted at C are not kept.
+
+See ``kv/rows.py`` for the tables and their rows.
 """
 
 from collections import deque
@@ -44,7 +46,7 @@ from kvorum_server.storage.rows import (
 from kvorum_server.storage.time_slice import TimeSlice
 
 # With default options, a node deletes up to 1,000 times this size per tick. That is about 160 MiB
-# per second, more than it can write.
+# per second, more than the node can write.
 EVENT_BYTES = 4 * KIB
 """This many stored bytes count as one extra event towards ``compaction_slice_rows``."""
 
@@ -151,8 +153,7 @@ class Cleaner:
             return False
         start = self._event_prefix + self._cursor
         # An event row holds events of one log entry, and its key starts with the last revision of
-        # that entry. Process the rows up to and including `compacted_revision`. Keep the rows of
-        # `compacted_revision` itself, because a watch may start there.
+        # that entry. Process the rows up to and including `compacted_revision`.
         first_kept = self._event_prefix + EVENT_KEY.pack(compacted_revision, 0)
         end = self._event_prefix + EVENT_KEY.pack(compacted_revision + 1, 0)
         if self._last_kept >= first_kept:

@@ -1,7 +1,7 @@
 """Finds the event rows that may contain the changes of a key range.
 
-The current and history tables name every retained revision of a key. For one key or a small range,
-they serve as an index. For a larger range, all event rows are read.
+The current and history tables (see ``kv/rows.py``) name every retained revision of a key. For one
+key or a small range, they serve as an index. For a larger range, all event rows are read.
 """
 
 import struct

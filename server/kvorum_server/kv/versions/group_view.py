@@ -80,7 +80,7 @@ class GroupView:
         self._space = space
         self.clock = snapshot.clock
         self.is_sweeping = snapshot.get(table_prefix(space, Table.META) + SWEEP) is not None
-        """Whether a large delete is half done, so that the view must not be used."""
+        """Whether a sweep is unfinished. The view is then inconsistent and must not be used."""
         self.saved = BackupGroup(
             group=group,
             revision=meta.revision,

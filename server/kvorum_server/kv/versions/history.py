@@ -1,4 +1,4 @@
-"""Reads keys as they were at a past revision.
+"""Reads keys as they were at a past revision. See ``kv/rows.py`` for the tables and their rows.
 
 Compacted versions of a key may still be in storage, because each replica deletes them later and at
 its own pace. They are returned only to a query with ``Range.includes_compacted``. Other reads below
@@ -38,8 +38,8 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""The cost, in scanned rows, of following a history row's pointer to its event (see
-``kv/rows.py``). This reads a whole event row, which holds up to 64 KiB of small values.
+"""The cost, in scanned rows, of following a history row's pointer to its event. This reads a whole
+event row, which holds up to 64 KiB of small values.
 """
 
 
@@ -269,7 +269,5 @@ def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[by
 
 
 def _skipped(row: bytes) -> Iterator[None]:
-    """Yield None once for the skipped `row` and once per KiB, so that a scan can count when to
-    pause.
-    """
+    """Return the cost of skipping `row`, as bare Nones for ``PastRows``."""
     return repeat(None, 1 + len(row) // ROW_BYTES)

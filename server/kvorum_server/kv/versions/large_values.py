@@ -10,6 +10,7 @@ the entry that wrote the value, and a key changes its layout only when it is wri
 * Below level 5, the value is stored like a small one.
 
 A reference followed by its value is a complete version. That form exists only in memory.
+See ``kv/rows.py`` for the tables, the version header and chunks.
 """
 
 from typing import Final

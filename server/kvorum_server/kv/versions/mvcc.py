@@ -222,8 +222,8 @@ class Versions:
         self._entry_bytes = ENTRY_BYTES
 
     def extend_entry(self, write: Callable[[], int]) -> int:
-        """Call `write`, which runs one step of a sweep, and return its result. Its events are
-        appended to those of the last entry.
+        """Call `write`, which runs one step of a sweep, and return its result. The step's events
+        are appended to those of the last entry.
         """
         start = self._event_prefix + EVENT_KEY.pack(self.revision, 0)
         end = self._event_prefix + EVENT_KEY.pack(self.revision + 1, 0)
@@ -243,8 +243,8 @@ class Versions:
         self._changed = True
 
     def commit(self) -> int:
-        """Finish the current command, and return the revision, which increases by one if it wrote
-        any key.
+        """Finish the current command, and return the revision, which increases by one if the
+        command wrote any key.
         """
         if self._changed:
             self.revision += 1
@@ -443,7 +443,7 @@ class Versions:
         """Replace the current version `old` with `version`, or delete the key if that is None."""
         old_large = None
         if old is not None and len(old) >= LARGE_VERSION_BYTES:
-            # The size does not show where `old` is stored, because it may predate level 5.
+            # The size does not show where `old` is stored, because `old` may predate level 5.
             row = self._overlay.get(row_key)
             if row is not None and len(row) == SUMMARY_BYTES:
                 old, old_large = row, old
@@ -521,11 +521,11 @@ class Versions:
             # The value's row becomes history. In a reference, `offset` is the value's length.
             self._entry_bytes += offset + len(escaped)
         self.superseded_bytes += len(old)
-        # The old version moves from the table of current values to the history table. The caller
-        # overwrites or deletes the key's current row, so a version is never in both tables.
+        # The caller overwrites or deletes the key's current row, so a version is never in both the
+        # current and the history table.
         row_key = self._history_prefix + escaped + REVISION.pack(mod)
         # The watch event of revision `mod` already contains the value, so a pointer to it is
-        # normally enough. Compaction copies the value into this row before it deletes that event.
+        # normally enough. The cleanup copies the value into this row before deleting that event.
         # If `mod` is already compacted, store a copy now. Do not check whether the event still
         # exists: each replica deletes events at its own pace.
         if mod <= self.compacted_revision or chunk == REFERENCE_CHUNK:

@@ -8,9 +8,9 @@ The range consists of its current keys and the keys that were deleted since the 
 - The *search* reads the partition's events since the revision, including those of other ranges.
 
 Either can be far more expensive than the other. The search therefore advances whenever the walk
-passes a key that was absent at the revision, and replaces the walk if it finishes first. If both
-are expensive and the query has ``allows_short_page``, the page can end early, so that the request
-does not exceed its deadline.
+passes a key that was absent at the revision. A search that finishes first replaces the walk. If
+both are expensive and the query has ``allows_short_page``, the page can end early, so that the
+request does not exceed its deadline.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
 """Remembers the keys that a replica has deleted most recently.
 
 A range at a recent revision, such as the second page of a list, consists of current keys and these
-keys. It therefore need not step over days of old versions in the history table.
+keys. A read of that range therefore need not step over days of old versions in the history table.
 """
 
 from collections import deque

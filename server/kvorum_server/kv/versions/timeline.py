@@ -4,8 +4,8 @@ The leader puts its wall-clock time before the commands of a log entry. Each eve
 then ends with an ``EventTrailer``. These times are only reported; they never affect the result of a
 command.
 
-Clocks can be wrong, so the times may decrease. A *run* is a sequence of revisions whose times do
-not. Each trailer names the first revision of its run, so a time can be found by binary search.
+Clocks can be wrong, so the times may decrease. Each trailer therefore names the first revision of
+its run, within which a time can be found by binary search.
 
 From level 7, event rows have a trailer even if their entry has no time, because the trailer also
 records the size of the history for ``undo_history``.
@@ -46,7 +46,7 @@ def trailer_of(row: bytes) -> EventTrailer:
 
 
 def author_of(trailer: EventTrailer, revision: int) -> Author | None:
-    """Return the author of one of the entry's revisions, or None if it has none."""
+    """Return the author of one of the entry's revisions, or None if that revision has none."""
     # `revisions` lists only the revisions at which the author changes.
     position = bisect_right(trailer.revisions, revision)
     return trailer.authors[position - 1] if position else None

@@ -2,7 +2,7 @@
 
 A revision is due if it is outside the ``history_*`` limits, or if etcd's ``Compact`` has *hidden*
 it. A due revision is kept while it is younger than ``undo_age_ms``, and fits into the partition's
-budget together with all later revisions. ``multigroup/space.py`` sets that budget.
+budget together with all later revisions.
 
 Each event row has a stamp and a running total of bytes, so a binary search finds the boundary.
 This module only decides which compaction the leader proposes.

@@ -1,8 +1,7 @@
 """The source of watch events for a group.
 
-Every event has a *position*: its revision and its index within that revision. Positions derive from
-the log, so they are the same on every replica and across restarts. A watch can therefore resume on
-any replica.
+The positions of events derive from the log, so they are the same on every replica and across
+restarts. A watch can therefore resume on any replica.
 """
 
 from bisect import bisect_right
@@ -29,7 +28,8 @@ class Changes:
     """Reads the watch events of one group in order. The newest events come from memory, and older
     ones from the storage engine.
 
-    Before reading events, the caller must write all applied log entries to the storage engine.
+    Before reading events, the caller must write all applied log entries to the storage engine,
+    because this class does not read the overlay.
     """
 
     __slots__ = (

@@ -94,7 +94,7 @@ class Subscribers:
 
 
 class WatchGroup:
-    """Watches that need the same event next. Its ``position`` may be in the future."""
+    """Watches that next need the event at ``position``, which may be in the future."""
 
     __slots__ = ("_index", "_queued", "_subscribers", "count", "position")
 
@@ -214,7 +214,7 @@ class GroupWatches:
         del self.members[watch]
 
     def join(self, watch: GroupWatch) -> None:
-        """Start or resume the delivery to the paused `watch`, from its position."""
+        """Start or resume the delivery to `watch`, from its position."""
         assert watch.watch_group is None, "the watch is already in a watch group"
         watch_group = self._watch_groups.get(watch.position)
         if watch_group is None:
@@ -314,7 +314,8 @@ class GroupWatches:
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
         """Return the lowest position that is not behind `watch_group`, or ``NO_POSITION``. The
-        caller must have removed `watch_group` from ``self._watch_groups``.
+        caller must have removed `watch_group` from ``self._watch_groups``, or the result would be
+        the position of `watch_group` itself.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NO_POSITION
