@@ -2,6 +2,7 @@
 
 The hash covers the storage rows that must be equal on all replicas, which are called *shared* rows.
 Compacted history is not shared, because each replica deletes it at its own pace.
+``kv/rows.py`` describes the event, history and value rows.
 
 Each shared row gets a 64-bit BLAKE2b hash of its table, key, key length and value. The space is
 left out, because it differs between nodes. The result is the sum of the row hashes modulo 2^64, so
@@ -67,8 +68,7 @@ def _marked_rows(view: RowSource, space: int) -> Iterator[tuple[bytes, bytes, bo
             )
             if table is Table.VALUE:
                 is_old = _is_old_value(view, space, key, compacted)
-            # Rows that are not shared are not hashed. They are still yielded, so that the caller
-            # can limit how many rows it reads in one step.
+            # Yield unshared rows too, so that the caller can limit the rows read in one step.
             yield key, value, not is_old and key != meta_key + CLEARED
 
 

@@ -11,9 +11,8 @@ from kvorum_server.events import Served
 from kvorum_server.types import GroupId
 
 Moments = tuple[float, float, float, float]
-"""The four times, in seconds, at which a request arrived, started to be processed, was synced to
-the leader's disk, and was committed. For a read, the third is 0 and the fourth is the time at which
-the read was allowed to run.
+"""When a request arrived, started to be processed, was synced to the leader's disk, and was
+committed. For a read, the third is 0 and the fourth is when the read was allowed to run.
 """
 
 ERROR: Final = b"\n"
@@ -87,7 +86,7 @@ class ServedRequests:
     def count_query(
         self, group: GroupId, query: Query, arrived_at: float, allowed_at: float, *, refused: bool
     ) -> None:
-        """Count a query. At `allowed_at`, the replica was known to be recent enough for it."""
+        """Count `query`, for which the replica was known to be recent enough at `allowed_at`."""
         operation = query.WhichOneof("query") or ""
         served = self._served(group, operation, query, (arrived_at, arrived_at, 0.0, allowed_at))
         served.count += 1

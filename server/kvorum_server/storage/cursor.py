@@ -92,8 +92,7 @@ class Cursor:
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
     """Yield the rows in [start, cursor.bound), skipping the gaps that `present` returns."""
-    # Never keep an iterator in a local variable. Closing the engine must free all iterators, even
-    # while this generator is suspended, and the engine can free only those in the cursor.
+    # Never keep an iterator in a local variable, where the closing engine could not free it.
     while True:
         gaps = present()
         if gaps is not None:

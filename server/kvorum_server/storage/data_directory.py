@@ -68,7 +68,6 @@ class OpenLog:
     moved_to: Path | None = None
 
     def close(self) -> None:
-        """Close the write-ahead log and release the file lock on its directory."""
         self.log.close()
         self.disk.close()
 
@@ -112,8 +111,7 @@ def replace_log(
     """Close a log that has turned out to be corrupt, quarantine it, and return an empty log.
 
     A node that has lost durable log records may have forgotten a vote or an acknowledged entry, so
-    it must not return under its old identity. Its data is moved, never deleted, and the directory
-    becomes that of a new, empty node.
+    it must not return under its old identity.
     """
     opened.log.close()
     return _quarantine_and_reopen(opened.disk, data, damage, segment_bytes, new_identity)
@@ -199,7 +197,8 @@ def _owner(path: Path) -> str:
 def check_state_not_empty(data: Path) -> None:
     """Raise IncompleteDirectory if the state directory is empty, like an unused mount point.
 
-    Call this only if the write-ahead log shows that the node has stored data there before.
+    Call this only if the write-ahead log shows that the node has stored data there before, because
+    a new node may start with an empty mount point.
     """
     state = data / STATE_DIRECTORY
     with _usable(state):
@@ -422,8 +421,7 @@ def _quarantine_path(data: Path) -> Path:
     if not existing:
         return data / "quarantine-1"
     newest = existing[-1]
-    # The write-ahead log is moved last. If `newest` has no log, a crash interrupted the previous
-    # move, so continue that move into the same directory.
+    # A directory without a log is from an interrupted move (see `quarantine`).
     if not (newest / LOG_DIRECTORY).exists():
         return newest
     return data / f"quarantine-{int(newest.name.partition('-')[2]) + 1}"

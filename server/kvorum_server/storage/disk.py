@@ -44,13 +44,9 @@ class DiskFile(Protocol):
 class LogDirectory(Protocol):
     """The subset of ``Disk`` that is needed to read a log."""
 
-    def open(self, name: str) -> DiskFile:
-        """Open an existing file. Raise FileNotFoundError if it is missing."""
-        ...
+    def open(self, name: str) -> DiskFile: ...
 
-    def names(self) -> list[str]:
-        """Return all file names, sorted."""
-        ...
+    def names(self) -> list[str]: ...
 
 
 class Disk(Protocol):

@@ -5,7 +5,7 @@ that deleted rows can always be reclaimed. The reserved space is that of the lar
 the current files and memtables allow. Level 0 files overlap and are compacted together. A file on
 another level is compacted with the files that it overlaps on the next level.
 
-``SpaceStatus`` and ``resume_bytes`` describe the remaining space, for ``multigroup/space.py``.
+``SpaceStatus`` and ``resume_bytes`` describe the remaining space.
 """
 
 from bisect import bisect_left, bisect_right
@@ -19,7 +19,7 @@ class SpaceStatus(NamedTuple):
     """A node's disk space at the last tick, as published by ``multigroup/space.py``."""
 
     is_full: bool = False
-    """True from when ``free_bytes`` falls below ``disk_reserve_bytes`` until it reaches
+    """True from when ``free_bytes`` falls below ``Config.disk_reserve_bytes`` until it reaches
     ``resume_bytes``.
     """
     free_bytes: int = 0

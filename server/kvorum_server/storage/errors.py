@@ -56,7 +56,7 @@ class DirectoryUnusable(StorageError):
 
 
 class DiskTooFull(StorageError):
-    """The disk is too full for the node to start. A running node tolerates a full disk."""
+    """The disk is too full for the node to start."""
 
     def __init__(self, directory: str, free_bytes: int) -> None:
         super().__init__(

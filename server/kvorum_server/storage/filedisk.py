@@ -1,4 +1,4 @@
-"""Implements the ``Disk`` interface with a file system directory, which this process locks.
+"""Implements the ``Disk`` interface with a file system directory.
 
 Writes go directly to the operating system, without buffering in the process. Written data therefore
 survives a crash of the process, but needs a sync to survive a power failure.
@@ -30,7 +30,7 @@ class LocalFile:
         self._path = path
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write all of `data` at `offset`, without syncing. Raise NoSpaceLeft on a full disk."""
+        """Raise NoSpaceLeft on a full disk."""
         view = memoryview(data)
         try:
             while view:
@@ -69,7 +69,6 @@ class LocalFile:
         return os.fstat(self._descriptor).st_size
 
     def close(self) -> None:
-        """Close the descriptor without syncing. Idempotent."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -136,7 +135,6 @@ class FileDisk:
         os.unlink(self._path_of(name))
 
     def names(self) -> list[str]:
-        """Return the names of all regular files except the lock file, sorted."""
         with os.scandir(self.path) as found:
             return sorted(
                 item.name
@@ -200,7 +198,6 @@ class ReadOnlyDisk:
         return file
 
     def names(self) -> list[str]:
-        """Return the names of all regular files except the lock file, sorted."""
         return sorted(
             found.name
             for found in self.path.iterdir()

@@ -17,9 +17,8 @@ GAPS_MAX = 4096
 class Gaps:
     """A sorted set of gaps [start, end), which neither overlap nor adjoin.
 
-    A scan adds a gap after stepping over too many tombstones. Writing a key inside a gap splits the
-    gap in two. Deleting that key merges the two parts again, so short-lived keys do not fragment
-    the gap.
+    A scan adds a gap after stepping over too many tombstones. Short-lived keys do not fragment a
+    gap, because ``delete`` merges the two parts that ``put`` has created.
 
     >>> gaps = Gaps()
     >>> gaps.found(b"a", b"z"); gaps.put(b"k"); gaps.forwards(b"c"), gaps.backwards(b"x")

@@ -240,7 +240,7 @@ class LogState:
         return [*records, StateLost(*place)] if state.state_lost else records
 
     def frames(self) -> list[Frame]:
-        """Return this state as the frames with which a segment starts."""
+        """Return this state as the frames (``record.py``) with which a segment starts."""
         node: list[Record] = [NodeIdentity(self.identity, self.boot)]
         if self.bootstrap is not None:
             node.append(BootstrapRecord(self.bootstrap))

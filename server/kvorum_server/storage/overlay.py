@@ -1,8 +1,7 @@
-"""A write buffer over the engine for the rows that one turn changes.
+"""The overlay, through which the commands of one turn see each other's changes.
 
-Commands in the same turn see each other's buffered changes, and ``flush`` passes all changes to the
-engine in one write. A point access is one dictionary lookup. The sorted key list for scans is built
-by the first scan of a turn and maintained after that.
+A point access is one dictionary lookup. The sorted key list for scans is built by the first scan of
+a turn and maintained after that.
 """
 
 from bisect import bisect_left, insort
@@ -87,7 +86,6 @@ class Overlay:
         return list(self._rows.items())
 
     def flush(self) -> None:
-        """Write all buffered changes to the storage engine atomically, and empty the buffer."""
         if self._rows:
             self.engine.write(self._rows)
             self._rows = {}

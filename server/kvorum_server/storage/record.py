@@ -92,7 +92,7 @@ class RecordKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """The node's random 64-bit identity. ``boot`` counts the node's starts, from 1."""
+    """Records a start of the node. ``boot`` counts the starts, from 1."""
 
     identity: NodeId
     boot: int

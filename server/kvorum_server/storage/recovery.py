@@ -50,7 +50,7 @@ class RecoveredReplica:
 
     ``log_start`` is the index and term of the last compacted entry. ``log_start_stamp`` and
     ``configuration`` are the log time and membership at that entry. ``entries`` has all later
-    entries. The other fields are those of ``ReplicaState``.
+    entries. The other fields are those of ``ReplicaState`` in ``log_state.py``.
     """
 
     group: GroupId
@@ -94,8 +94,8 @@ class Recovered:
 class FoundLog:
     """A log that has been read and repaired.
 
-    New records go to the last of ``segments``. ``spares`` are the empty, preallocated segments that
-    follow it. ``torn_bytes`` is as in ``Recovered``, and the other fields are as in ``LogReader``.
+    New records go to the last of ``segments``. ``torn_bytes`` is as in ``Recovered``. For
+    ``state``, ``end`` and ``claim``, see ``LogReader``.
     """
 
     state: LogState
@@ -144,13 +144,13 @@ class FoundLog:
 
 @dataclass(slots=True)
 class LogReader:
-    """Reads all segments and detects corruption, without changing them.
+    """Reads all segments without changing them, and detects corruption.
 
     After reading, these attributes hold the results:
 
     - ``state`` is the result of replaying the records, up to the first missing or invalid write.
     - ``end`` is the position at which the replay stopped.
-    - ``claim`` is the highest synced position stored in any write, including writes after ``end``.
+    - ``claim`` is the highest claim of any write, including writes after ``end``.
 
     If ``claim <= end``, any data after ``end`` was never acknowledged, and the caller can truncate
     it. If ``claim > end``, or a segment file is missing, synced data is lost and the reader raises

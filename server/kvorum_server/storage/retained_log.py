@@ -1,6 +1,6 @@
-"""Keeps compacted log segments for lagging followers, and reads their entries.
+"""Manages the retained segments, and reads entries from disk for lagging followers.
 
-A *retained* segment is not part of the log that recovery replays. Its name has the suffix of
+A retained segment is not part of the log that recovery replays. Its name has the suffix of
 temporary files, so a node deletes it at startup, even after a downgrade.
 """
 

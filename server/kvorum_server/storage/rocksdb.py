@@ -265,8 +265,8 @@ class RocksEngine:
             raise _failure("flush", self._directory, error) from error
 
     def compact(self, free_bytes: Callable[[], int]) -> bool:
-        """Rewrite the database files without the deleted rows. This can take minutes, so call it
-        in its own thread; it does not block reads and writes.
+        """Rewrite the database files without the deleted rows. This method can take minutes, so
+        call it in its own thread. Reads and writes can continue meanwhile.
 
         `free_bytes` returns the free disk space. Return False if the compaction stopped early,
         because that space is too small, RocksDB failed or the engine was closed.
@@ -314,7 +314,7 @@ class RocksEngine:
         )
 
     def spaces(self) -> list[int]:
-        """Return the spaces that have rows, in ascending order. Costs one seek per space."""
+        """Find the spaces with one seek each."""
         spaces: list[int] = []
         cursor = self._cursor()
         cursor.iterator.seek(space_prefix(0))
@@ -526,7 +526,6 @@ class RocksSnapshot:
         self._unpinned.discard(self)
 
     def pin(self, cursor: Cursor, scan_cursor: Cursor) -> None:
-        """Serve gets from `cursor` and scans from `scan_cursor`."""
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"
         self._cursor = cursor

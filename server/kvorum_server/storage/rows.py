@@ -22,7 +22,7 @@ from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
 ROWS_FORMAT: Final = 5
-"""Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
+"""Incremented whenever the meaning of a row changes. See ``tests/scripts/mvcc/rows.txt``."""
 
 # The next four constants name rows of `Table.META`.
 SWEEP: Final = b"sweep"
@@ -36,7 +36,7 @@ RENEWED: Final = b"renewed"
 
 CLEARED: Final = b"cleared"
 """The row that records how far compacted history has been deleted. Each replica deletes at its own
-pace, so the state hash omits this row.
+pace, so ``replica/state_hash.py`` omits this row.
 """
 
 PREFIX_BYTES: Final = SPACE_BYTES + 1
@@ -129,11 +129,9 @@ def table_end(space: int, table: Table) -> bytes:
 
 
 def escape(key: bytes) -> bytes:
-    """Return `key` with its zero bytes escaped and a terminator appended. Escaped keys sort in the
-    same order as the original keys.
+    """Return the escaped form of `key`. Escaped keys sort in the same order as the original keys.
 
-    A suffix such as a revision cannot be mistaken for part of the key. Plain ``key + revision``
-    would interleave the versions of ``b"a\\x00"`` with those of ``b"a"``.
+    Plain ``key + revision`` would interleave the versions of ``b"a\\x00"`` with those of ``b"a"``.
 
     >>> escape(b"a"), escape(b"a\\x00b")
     (b'a\\x00\\x01', b'a\\x00\\xffb\\x00\\x01')

@@ -1,8 +1,8 @@
 """Encodes and decodes a segment of the write-ahead log.
 
 A segment consists of a header (the *prefix*), a sequence of atomic *writes*, and zeros. A write
-consists of checksummed *frames*: one *claim* frame, then one frame per record. The claim frame
-states how far the log was synced before this write, so that recovery can detect lost data.
+consists of checksummed *frames*: one with the claim, by which recovery detects lost data, then one
+per record.
 
 The first write of a segment has a *start* frame after its claim frame. The remaining frames of that
 write hold a copy of the node's current metadata (see ``log_state.py``).

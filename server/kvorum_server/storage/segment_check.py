@@ -23,7 +23,7 @@ class SegmentCheck:
         """Read the segment. The caller iterates in a thread, and releases the GIL between steps."""
         try:
             with closing(self._open_file()) as file:
-                file.evict()  # verify the disk, because the next start may not have the cache
+                file.evict()  # verify the disk, because the page cache can hide corruption
                 data = file.read(0, file.size())
             check_prefix(data, self.number)
             yield from self._check_writes(data)

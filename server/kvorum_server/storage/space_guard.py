@@ -66,7 +66,6 @@ class SpaceGuard:
         """
         self._is_memtable_limited = True
         self.is_holding = False
-        """Whether new rows stay in memory until a flush is requested."""
         self.is_paused = True
         """Whether automatic compactions are disabled."""
 
@@ -131,7 +130,7 @@ class SpaceGuard:
         """
         if self.is_holding or self._is_memtable_limited:
             return False
-        # When a compaction ends, RocksDB restores the memtable limit that applied when it started,
+        # When a compaction ends, RocksDB restores the memtable limit from the compaction's start,
         # which would flush held rows. The limit therefore stays off while the next write could
         # start holding again.
         if usable_bytes >= self._config.disk_reserve_bytes + RESUME_MARGIN_BYTES:

@@ -43,9 +43,7 @@ from kvorum_server.types import Entry, GroupId, LogRead
 __all__ = ["SPARE_SEGMENTS", "Position", "Recovered", "RecoveredReplica", "WriteAheadLog"]
 
 SPARE_SEGMENTS = 2
-"""The number of empty write-ahead log files that are preallocated. When the disk is full, these
-files let the node still record operations that free space.
-"""
+"""On a full disk, the spare segments let the node still record operations that free space."""
 
 REWRITE_DIVISOR = 4
 """Entries are copied to free the oldest segment only if the segments that hold them make up at most
@@ -266,7 +264,7 @@ class WriteAheadLog:
         elif number == self._durable.segment:
             end = self._durable.offset
         else:
-            end = PREFIX_BYTES  # a start rejects even a spare segment if its header is corrupt
+            end = PREFIX_BYTES  # recovery rejects even a spare segment if its header is corrupt
         return SegmentCheck(partial(self._disk.open, segment_name(number)), number, end)
 
     def supersede(self, number: int, logs: Mapping[GroupId, tuple[Entry, ...]]) -> bool:
@@ -450,7 +448,7 @@ class WriteAheadLog:
             raise
         try:
             # On a full disk, `extent` keeps a lower segment number. That only weakens the check for
-            # missing segments at startup.
+            # missing segments at startup (``extent.py``).
             self._extent.write(self._durable_boot, number)
         except BaseException:
             made.file.close()
@@ -500,8 +498,6 @@ class WriteAheadLog:
     def _remove_old_segments(self) -> None:
         """Delete or retain segments, oldest first, until reaching one with entries that a
         replica still needs. The file that is being appended to is never deleted.
-
-        The caller must sync the log first.
         """
         # A segment becomes unneeded when later records compact or replace its entries. If a crash
         # lost those records, the segment would be needed again.
