@@ -2,12 +2,11 @@
 log is intact.
 
 The database is derived from the log, so a node that loses the database keeps its identity, log and
-vote. The corrupt database is moved to a quarantine directory and is never deleted. The node then
-starts with an empty database.
+vote. The node quarantines the corrupt database and starts with an empty one.
 
 Each group whose log is still complete is rebuilt by replaying that log. The other groups get their
-data from peers (see ``storage/lost_state.py``). Meanwhile their replicas on this node acknowledge
-entries and vote, but do not lead or serve requests, and the node's status shows an alarm.
+data from peers (see ``storage/lost_state.py``). Meanwhile their replicas on this node are
+rebuilding and cannot lead, and the node's status shows an alarm.
 
 The database is corrupt if its files or rows cannot be read, if rows contradict each other, or if it
 lacks changes that the log records as flushed. A full disk or a permission error is not corruption.
@@ -125,7 +124,7 @@ def open_directory(
 def _open_with_reserve(
     config: Config, opened: OpenLog, found: DamageFound
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the state. If the disk is full, delete the log's preallocated segment and retry."""
+    """Open the state. If the disk is full, delete the log's spare segment and retry."""
     try:
         return open_state(config, opened.recovered, found)
     except DiskTooFull:

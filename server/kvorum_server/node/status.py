@@ -1,7 +1,7 @@
 """Builds a node's status. This needs no quorum and changes nothing.
 
 All values are read in one synchronous call, so they are consistent with each other. They reflect
-only this node's view, for example of the leader. The CLI queries every node and compares them.
+only this node's view, for example of the leader. The CLI compares the views of all nodes.
 """
 
 import resource
@@ -231,9 +231,7 @@ def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | Non
 
 
 def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
-    """Return the conditions that need an operator's attention. Each disappears with its cause.
-    `joins` means that the node is configured to join a running cluster.
-    """
+    """Return the node's alarms. `joins` means that the node is set to join a running cluster."""
     found = []
     if manager.disk_full:
         found.append("disk full: writes are refused until space is free")

@@ -81,7 +81,7 @@ _UNEVEN_TABLES = (Table.META, Table.HISTORY, Table.EVENT, Table.VALUE)
 
 @dataclass(frozen=True, slots=True)
 class _Copy:
-    """One stored state of a group, and the log of the node that has stored it."""
+    """One stored state of a group, and the group's log on the same node."""
 
     engine: Engine
     replica: RecoveredReplica
@@ -193,7 +193,8 @@ def _copies_in(data: Path, check: LogCheck, stack: ExitStack, unopened: list[str
         try:
             engine = stack.enter_context(mirrored_with_repairs(directory, is_salvage=True))
         except EngineDamage as damage:
-            reason = damage.reason.replace(damage.directory, str(directory))  # hide the mirror
+            # The error names a temporary directory, which means nothing to the operator.
+            reason = damage.reason.replace(damage.directory, str(directory))
             unopened.append(f"{directory} does not open: {reason}")
             continue
         # Skip the states that were recorded as lost. Their rows may still exist, but be wrong.
@@ -253,7 +254,6 @@ class Salvage:
 
         Raise ToolError if no valid state results.
         """
-        # A complete log is replayed, which needs no stored row.
         is_replayed = has_whole_log(replica) and has_whole_log(newest)
         if is_replayed:
             meta, is_whole = None, True
@@ -395,7 +395,7 @@ class Salvage:
     ) -> tuple[MetaRow, bool]:
         """Store the best state of `replica` that `copies` allow.
 
-        Return the state's meta row, and whether the state has all its rows and its history.
+        Return the state's ``MetaRow``, and whether the state has all its rows and its history.
         """
         group = replica.group
         space = replica.space
@@ -480,8 +480,8 @@ class Salvage:
         return None
 
     def _complete_meta(self, group: GroupId, base: _Rows, space: int) -> None:
-        """Copy the meta rows with point reads. Unlike a scan, such a read skips a corrupt file that
-        does not contain the row.
+        """Copy the rows of ``Table.META`` with point reads. Unlike a scan, such a read skips a
+        corrupt file that does not contain the row.
         """
         for suffix in (b"", HIDDEN, LIMITS_ROW, RENEWED):
             try:

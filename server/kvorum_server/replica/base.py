@@ -100,11 +100,11 @@ class ReplicaBase:
     #   stays valid if the leader fails, and even a leader may lack one. Reads with a staleness
     #   bound require it.
     # - `is_confirmed_since` is the same proof for a fixed time, but a leader that is a quorum alone
-    #   needs no round. A node requires it before it reports the result of a password check or a
-    #   denied permission as final.
-    # - `is_current` is not a proof: it trusts a leader, which may have been deposed without knowing
-    #   it. It also requires leader contact, so it predicts that further changes will arrive.
-    #   Watches and the expiry of the node's accounts use it, and tolerate seconds of delay.
+    #   needs no round. A node requires this proof before reporting the result of a password check
+    #   or a denied permission as final.
+    # - `is_current` is not a proof: it trusts a leader, which may already have been deposed. The
+    #   predicate also requires leader contact, and so predicts that further changes will arrive.
+    #   Its users, watches and the expiry of the node's accounts, tolerate seconds of delay.
     #
     # The readiness probe uses `ConsensusCore.is_caught_up`, which ignores network delays and must
     # not guard any data.

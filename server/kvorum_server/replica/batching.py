@@ -300,9 +300,9 @@ def _needs_level(features: str, needed: int, level: int) -> Error:
 
 
 def only_renewals(admitted: Admitted) -> Admitted:
-    """Return an urgent batch unchanged if it only renews leases, or else reject all of it.
+    """Return `admitted` unchanged if it only renews leases, or else reject all its commands.
 
-    Urgent batches have higher overload limits, so other commands must not use them.
+    A batch that its client marks as urgent has higher overload limits, which only renewals may use.
     """
     if all(
         submission.WhichOneof("command") == "lease_keep_alive"

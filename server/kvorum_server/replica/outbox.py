@@ -164,7 +164,7 @@ class Outbox:
         revision: int,
         commit: int = 0,
     ) -> None:
-        """Queue results for a client. Results for the same client and group share one Reply."""
+        """Queue the encoded `results` of the requests `ids`."""
         assert len(ids) == len(results)
         # Only clients have positive connection ids (see `requests.py`).
         if connection > 0 and errors_in(results):

@@ -1,4 +1,4 @@
-"""Prefetches the rows for the next queries of a queue, so that they do not wait for the disk."""
+"""Prefetches the rows for the next queries of a queue, so that disk reads do not block them."""
 
 from kvorum_proto.command_pb2 import Query, Result
 from kvorum_server.replica.base import ReplicaBase
@@ -40,7 +40,7 @@ class ReadAhead:
         return is_complete
 
     def is_waiting(self) -> bool:
-        """Return whether the queue must wait for a ``RowsRead`` event."""
+        """Return whether the queue must wait for ``events.RowsRead``."""
         return self._prefetch is not None and self._prefetch.is_waiting()
 
     def read(self, query: Query, last_index: int) -> Result | RunningScan:

@@ -3,16 +3,16 @@
 A linearizable query uses Raft's ReadIndex protocol (Ongaro's thesis, 6.4):
 
 1. Queries that arrive together form a batch. The batch's id is called its *token*.
-2. The leader confirms its leadership with one round of heartbeats for the whole batch. A follower
-   requests that confirmation from the leader.
+2. The leader runs one read round for the whole batch. A follower requests the round from its
+   leader.
 3. The consensus algorithm reports the log index that the batch must see.
 4. The queries run once the replica has applied its log up to that index.
 
 On the leader, a query that is blocked by a transaction's lock stays queued for about
 ``LOCKED_MS_MAX`` at most, unless it is a stale read. The leader retries the query after applying
 entries and at each tick, which is faster than a retry by the client. A follower redirects such a
-query to the leader. A key whose TTL has passed blocks a query in the same way, with BUSY instead of
-LOCKED, until the key is deleted (``kv/commands/overdue.py``).
+query to the leader. An overdue key blocks a query in the same way, with BUSY instead of LOCKED,
+until the key is deleted (``kv/commands/overdue.py``).
 """
 
 from collections import OrderedDict, deque
@@ -34,7 +34,6 @@ SCANS_OPEN_MAX: Final = 8
 """Maximum concurrent scans per connection. Each scan pins old rows in the engine."""
 
 LOCKED_MS_MAX: Final = 300
-"""How long a query waits on the leader for a lock, before the client gets ``LOCKED``."""
 
 KEEP_ALIVE_SECONDS: Final = 0.1
 """The interval between empty replies to a client that waits for a long scan.
@@ -212,7 +211,7 @@ class ReadQueue:
         self._open: dict[int, int] = {}
         """The number of scans in progress, by connection."""
         self._locked: list[tuple[int, int, PendingRead]] = []
-        """(connection, request id, read) of the queries blocked by locks, in arrival order."""
+        """(connection, request id, read) of the blocked queries, in arrival order."""
         self._locked_at = 0
         """The applied index when a query was last blocked. A later index causes a retry."""
         self._last_token = 0
@@ -274,7 +273,7 @@ class ReadQueue:
         """
         replica = self._replica
         if replica.machine.unfinished:
-            return  # the state must not be read during a sweep
+            return  # during a sweep, a query would see a partly applied delete
         applied = replica.applied[0]
         ready: list[Waiting] = []
         while self._allowed and self._allowed[0][0] <= applied:
@@ -437,7 +436,6 @@ class ReadQueue:
 
     @property
     def has_blocked(self) -> bool:
-        """Whether any query is blocked by a transaction's lock or an overdue key."""
         return bool(self._locked)
 
     def retry_blocked(self) -> None:

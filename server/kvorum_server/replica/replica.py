@@ -232,8 +232,8 @@ class Replica(ReplicaBase):
         consensus = self.consensus
         if consensus.has_more_than_messages() or self.has_due_backlog or self.transfers.in_progress:
             return False
-        # Most incoming messages, such as heartbeats, need at most a response. Sending it here is
-        # cheaper than a full call of `drain`.
+        # Most incoming messages, such as heartbeats, need at most a response. Sending that response
+        # here is cheaper than a full call of `drain`.
         if consensus.output.messages:
             for target, message in consensus.take_messages():
                 self.send(target, message, outbox)
@@ -404,7 +404,7 @@ class Replica(ReplicaBase):
 
     @property
     def holds_skipped_entry(self) -> bool:
-        """Whether the log still contains an entry that an operator made this replica skip."""
+        """Whether the log still contains an entry that this replica has skipped."""
         return any(self.log_start < skipped <= self.applied[0] for skipped in self._skipped)
 
     @property
@@ -447,8 +447,7 @@ class Replica(ReplicaBase):
 
     def compact_log(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
         """Discard the entries up to `checkpoint_index`. Keep some for lagging followers, unless the
-        log uses too much of `log_bytes_max` or has an entry that an operator made this replica
-        skip.
+        log uses too much of `log_bytes_max` or has a skipped entry.
         """
         tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()

@@ -1,8 +1,8 @@
 """Tracks the client requests of one replica, from their validation to their reply.
 
 Commands that arrive together share a log entry if they fit (see ``batching.py``), and get their
-replies when it is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its read
-index, a stale one for the end of the turn.
+replies when the entry is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its
+read index, a stale one for the end of the turn.
 
 Every request gets exactly one reply, unless the node fails or the client disconnects.
 """
@@ -120,7 +120,9 @@ class Requests:
         """Whether the queued commands must be appended without waiting for more."""
         self._commits_are_fast_until = 0
         self._postponed: list[tuple[int, Admitted]] = []
-        """``finish`` commands of transactions. They wait up to one tick to share an entry."""
+        """``finish`` commands, which apply a transaction's outcome and release its locks. They wait
+        up to one tick to share an entry.
+        """
 
     def set_limits(self, config: Config) -> None:
         self._batcher.set_limits(config)
@@ -240,7 +242,7 @@ class Requests:
             if rejection is not None:
                 replica.reply(connection, [request], [rejection], outbox)
             elif stale or query.consistency == Query.OPTIMISTIC:
-                # An optimistic read needs no read index: its transaction validates it at commit.
+                # An optimistic read needs no read index: its transaction is validated at commit.
                 self.reads.add_stale(connection, request, query, outbox.arrived_at)
             elif query.consistency in (Query.LINEARIZABLE, Query.STALE):
                 self.reads.add(connection, request, query, outbox.arrived_at)
@@ -418,7 +420,7 @@ class Requests:
         The commands are appended in this order:
 
         1. Urgent client commands (lease renewals).
-        2. The commands in ``follow_ups``. These stay queued while the log is full.
+        2. The commands in ``follow_ups``.
         3. Other client commands.
         4. The node's own maintenance commands, such as lease expiry. They go last so that a lease
            survives if it is renewed just as it is due to expire.
@@ -502,7 +504,7 @@ class Requests:
     # --- Replying ---
 
     def commands_of(self, entry: Entry) -> Sequence[Submission]:
-        """Return the commands in `entry`, without parsing them if this leader appended it."""
+        """Return the commands in `entry`, which need no parsing if this leader appended them."""
         pending = self._pending.get(entry.index)
         return commands_in(entry.payload) if pending is None else pending.batch.submissions
 

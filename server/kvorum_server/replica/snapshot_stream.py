@@ -1,8 +1,8 @@
 """Streaming of snapshots, in chunks, to a replica that is new, lags or has lost its state.
 
-A snapshot consists of all rows of a replica's state at one applied index. Its chunks use the same
-peer stream as all other messages, so the simulator can delay, drop, duplicate and interrupt them.
-Installation is a single write-ahead log record (see ``multigroup/replica_registry.py``).
+The chunks use the same peer stream as all other messages, so the simulator can delay, drop,
+duplicate and interrupt them. Installation is a single write-ahead log record (see
+``multigroup/replica_registry.py``).
 """
 
 import itertools
@@ -162,7 +162,7 @@ class SnapshotReceiver:
     """Receives the chunks of one snapshot in order. ``next_number`` is the expected chunk.
 
     The rows go to the new `space`, so the replica's state stays intact until the snapshot is
-    installed. They are deleted if the transfer is abandoned, or at the next startup after a crash.
+    installed. The new rows are deleted if the transfer is abandoned, or at startup after a crash.
     """
 
     def __init__(self, *, source: ReplicaId, chunk: SnapshotChunk, space: int) -> None:

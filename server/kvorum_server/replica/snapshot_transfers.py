@@ -61,7 +61,7 @@ class SnapshotTransfers:
         """The followers for which ``produce`` must start a snapshot."""
         self.catch_ups = CatchUps(replica, config)
         self.rebuilding: set[ReplicaId] = set()
-        """Followers that have their log, but need a snapshot because they lost their state."""
+        """The rebuilding followers whose snapshot is scheduled or being sent."""
         self._request_ticks = 0
         self.sharers = 1
         """The number of groups on this node that are sending snapshots."""
@@ -83,8 +83,8 @@ class SnapshotTransfers:
             self._wanted.add(target)
 
     def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
-        """Schedule a snapshot for `target`, which has lost its state and repeats the request
-        `wanted` until it is rebuilt. Do nothing if `target` is already receiving one.
+        """Schedule a snapshot for `target`, unless it is already receiving one. A rebuilding
+        follower sends the request `wanted` repeatedly.
         """
         replica = self._replica
         configuration = replica.consensus.configuration
@@ -225,8 +225,8 @@ class SnapshotTransfers:
         consensus = replica.consensus
         if chunk.term != consensus.term or consensus.leader != source:
             return
-        # A follower that lost only its state machine data can use a snapshot older than its commit
-        # index, provided that its log still has all entries after the snapshot.
+        # A rebuilding follower can use a snapshot older than its commit index, provided that its
+        # log still has all entries after the snapshot.
         useful = (
             chunk.meta.index >= replica.log_start
             if consensus.rebuilding

@@ -1,7 +1,7 @@
 """Periodic check that all replicas of a group have the same state.
 
-Each replica hashes its data at the same log index, and the leader compares the hashes. The check
-does not find the differing row; a corrupt replica is replaced as a whole.
+The check compares hashes, so it does not find the differing row; a corrupt state is replaced as a
+whole.
 
 The hashes are kept only in memory. If a restart interrupts a check, the next check detects any
 difference. If the leader changes, the new leader can finish the check, because followers send their
