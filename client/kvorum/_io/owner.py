@@ -19,8 +19,9 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextvars import Context, ContextVar
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from traceback import walk_stack
 from types import FrameType, MappingProxyType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 from weakref import ref
 
 from kvorum._io.loop_thread import calling_thread, is_for_thread
@@ -43,6 +44,27 @@ class _PoolCall(NamedTuple):
 
     future: "ref[Future[object]]"
     executor: object
+
+    def has_returned(self) -> bool:
+        future = self.future()
+        return future is None or future.done()
+
+
+class CallerVar(Generic[T]):
+    """A context variable whose value does not pass from one submitted call to the next."""
+
+    def __init__(self, name: str, default: T) -> None:
+        self._variable: ContextVar[tuple[T, _PoolCall | None]] = ContextVar(name)
+        self._default = default
+
+    def get(self) -> T:
+        value, call = self._variable.get((self._default, None))
+        return self._default if call is not None and call.has_returned() else value
+
+    def set(self, value: T) -> None:
+        # This searches the whole stack, because a coroutine without a task has the call's context.
+        frames = [frame for frame, _ in walk_stack(sys._getframe(1))]
+        self._variable.set((value, _pool_call(frames)))
 
 
 class Owner:
@@ -123,10 +145,7 @@ class Owner:
 
         Its thread and that thread's context then serve other callers.
         """
-        if self._pool_call is None:
-            return False
-        future = self._pool_call.future()
-        return future is None or future.done()
+        return self._pool_call is not None and self._pool_call.has_returned()
 
     def has_ended(self) -> bool:
         """Return whether this owner's task, thread or submitted call is known to have ended."""

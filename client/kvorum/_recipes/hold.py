@@ -9,14 +9,13 @@ them.
 
 from collections import deque
 from collections.abc import Sequence
-from contextvars import ContextVar
 from dataclasses import dataclass, field
 from types import FrameType
 from weakref import ref
 
 from kvorum._errors import KvorumError
 from kvorum._io.loop_lock import LoopLock
-from kvorum._io.owner import Owner, recorded_in_context
+from kvorum._io.owner import CallerVar, Owner, recorded_in_context
 from kvorum._kv.guard import LossGuard
 from kvorum._recipes.admission import Admission
 from kvorum._recipes.contender import Contender
@@ -24,9 +23,9 @@ from kvorum._recipes.contender import Contender
 DISOWNED_MAX = 64
 """The number of disowned holds that a client keeps. Their releases may never come."""
 
-_seen_losses: ContextVar[frozenset["ref[Hold]"]] = ContextVar("kvorum losses", default=frozenset())
-"""The lost holds for which `Lock.held` has returned False in this context."""
-_seen_free: ContextVar[tuple[bytes, int] | None] = ContextVar("kvorum free lock", default=None)
+_seen_losses: CallerVar[frozenset["ref[Hold]"]] = CallerVar("kvorum losses", default=frozenset())
+"""The lost holds for which `Lock.held` has returned False to this caller."""
+_seen_free: CallerVar[tuple[bytes, int] | None] = CallerVar("kvorum free lock", default=None)
 """The `prefix` and `acquisitions` of the last lock in which `Lock.held` has found no hold."""
 
 
@@ -120,7 +119,7 @@ class LockState:
         _seen_free.set((self.prefix, self.acquisitions))
 
     def is_seen_free(self) -> bool:
-        """Return whether `Lock.held` found no hold in this context after the last acquisition."""
+        """Return whether `Lock.held` found no hold for this caller after the last acquisition."""
         return _seen_free.get() == (self.prefix, self.acquisitions)
 
     def is_guard_in_use(self) -> bool:

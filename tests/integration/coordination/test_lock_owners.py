@@ -582,3 +582,38 @@ def test_released_block_that_is_lost_or_fails_keeps_an_acquisition_in_an_executo
         block()
     assert lock.locked()
     lock.release()
+
+
+def test_loss_seen_by_a_pool_call_delays_only_that_call(blocking):
+    lock = blocking.lock("seen in a pool")
+    in_other_thread(lock.acquire)
+    lose(blocking, lock, "seen in a pool")
+    with ThreadPoolExecutor(1) as pool:
+        with pytest.warns(UserWarning, match="lost but not released"):
+            assert not pool.submit(lambda: lock.held or lock.acquire(timeout=0.01)).result()
+        assert pool.submit(acquire_and_release, lock).result()
+    lock.release()
+
+
+def acquire_and_release(lock):
+    if token := lock.acquire(timeout=20):
+        lock.release()
+    return token
+
+
+async def test_free_lock_seen_by_a_pool_call_does_not_delay_the_next_call(kv, blocking):
+    lock = blocking.lock("free in a pool")
+
+    async def has_contenders(count):
+        return len(await kv.locks("free in a pool")) == count
+
+    with ThreadPoolExecutor(1) as other, ThreadPoolExecutor(1) as pool:
+        assert not pool.submit(lambda: lock.held).result()
+        async with kv.lock("free in a pool"):
+            first = other.submit(lock.acquire)
+            await eventually(lambda: has_contenders(2), "the first call waits")
+            second = pool.submit(acquire_and_release, lock)
+            await eventually(lambda: has_contenders(3), "the second call waits")
+        blocking.break_lock("free in a pool", first.result())
+        assert second.result()
+    lock.release()
