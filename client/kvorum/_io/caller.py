@@ -59,6 +59,8 @@ class Caller:
     """Whether linearizable reads of keys are sent to any replica."""
     span_target: SpanTarget | None = None
     """None if tracing is disabled."""
+    running_jobs = 0
+    """The number of queue jobs whose `with` block is running."""
 
     def __init__(
         self,

@@ -126,6 +126,7 @@ class Job:
         lose = self._guard.reset(lambda: None if completion.is_committed else contender.loss())
         contender.on_loss(lambda reason: None if completion.is_committed else lose(reason))
         self._guard.enter()
+        self._deliveries.client.caller.running_jobs += 1
         return self
 
     async def __aexit__(
@@ -137,6 +138,7 @@ class Job:
         failure = self._guard.exit(error)
         taken, self._taken = self._require_taken(), None
         self._reentry.leave()
+        self._deliveries.client.caller.running_jobs -= 1
         completion = taken.completion
         if error is None and completion.is_committed:
             failure = None

@@ -11,9 +11,10 @@ from kvorum._core.results import RECOVERED, TRANSACTIONS
 from kvorum._errors import (
     DeadlineExceeded,
     InvalidRequest,
+    LeaseLost,
 )
 from kvorum._interrupts import is_interrupt
-from kvorum._kv.fence import Holding, fences_of
+from kvorum._kv.fence import Fence, Holding, fences_of
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.coordinator import (
     identity_of,
@@ -98,7 +99,18 @@ class TransactionMethods(KeyValue):
             assert (await kv.get("account/b")).value == b"10"
         """
         seconds = self._caller.seconds(timeout)
-        return Transaction(self._caller, protocol, seconds, fences=fences_of(holding))
+        fences, loss = self._fences_or_loss(holding)
+        return Transaction(self._caller, protocol, seconds, fences=fences, loss=loss)
+
+    def _fences_or_loss(self, holding: Holding) -> tuple[tuple[Fence, ...], LeaseLost | None]:
+        try:
+            return fences_of(holding), None
+        except LeaseLost as loss:
+            if not self._caller.running_jobs:
+                raise
+            # Leave the loss to the commit. An error here would skip `Transaction.finish`, so a job
+            # whose block catches that error would be deleted without its effects.
+            return (), loss
 
     async def run_transaction(
         self,
@@ -156,7 +168,7 @@ class TransactionMethods(KeyValue):
         read_failures = 0
         last_error = None
         attempted: dict[int, TransactionPart] = {}
-        fences = fences_of(holding)
+        fences, loss = self._fences_or_loss(holding)
         with closing(Retries(caller, caller.seconds(timeout))) as retries:
             while True:
                 may_repeat = attempts < attempts_max
@@ -168,6 +180,7 @@ class TransactionMethods(KeyValue):
                     retries=retries,
                     is_repeated=may_repeat,
                     fences=fences,
+                    loss=loss,
                 )
                 try:
                     # A ticket means that the keys are reserved, so writers wait even without locks.

@@ -139,6 +139,7 @@ class Transaction:
         retries: Retries | None = None,
         is_repeated: bool = False,
         fences: tuple[Fence, ...] = (),
+        loss: LeaseLost | None = None,
     ) -> None:
         if protocol not in COORDINATORS:
             raise InvalidRequest(f"protocol is {protocol!r}; it must be '2pc' or '3pc'")
@@ -151,6 +152,8 @@ class Transaction:
         self._writing = RLock()
         """Orders the writes of a blocking client's threads, and the start of the commit."""
         self._fences = fences
+        self._loss = loss
+        """The error for the commit to raise, if a hold was lost before the transaction started."""
         self._completions: list[Completion] = []
         self._returned: list[Completion] = [] if retries is None else retries.returned_jobs
         """The jobs that this or an earlier attempt has failed to finish."""
@@ -609,7 +612,7 @@ class Transaction:
 
     async def _conclude(self) -> None:
         """End a transaction whose block has raised no exception."""
-        if self._parts.is_empty and not self._fences:
+        if self._parts.is_empty and not self._fences and self._loss is None:
             return
         # Without `run_transaction`, only the commit is retried. If the transaction has read single
         # keys, a reservation is then its last resort; see `RANDOM_RETRIES_OF_READS`.
@@ -676,6 +679,8 @@ class Transaction:
 
         After `Locked`, retry until the deadline, unless `run_transaction` should repeat the reads.
         """
+        if self._loss is not None:
+            raise self._loss
         loop = asyncio.get_running_loop()
         budget = retries.budget
         table = await self._caller.table("transaction", self._timeout)

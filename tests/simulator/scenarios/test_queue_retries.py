@@ -562,6 +562,36 @@ def test_caught_loss_of_a_lock_returns_the_job_of_its_transaction():
     run_client(program)
 
 
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_lock_lost_before_the_transaction_returns_the_job(is_retried):
+    async def program(kv):
+        async def run(function):
+            if is_retried:
+                return await kv.run_transaction(function, holding=lock)
+            async with kv.transaction(holding=lock) as t:
+                return await function(t)
+
+        async def pay(t):
+            t.finish(job)
+            t.increment("paid")
+
+        queue, lock = kv.queue("q", retry_delay=60), kv.lock("account")
+        await queue.put("job")
+        await kv.break_lock("account", await lock.acquire())
+        await lock.lost.wait()
+        async with queue.take() as job:
+            for function in (pay, lambda t: t.get("paid"), lambda _: asyncio.sleep(0)):
+                with pytest.raises(LeaseLost):
+                    await run(function)
+        assert await states(queue) == [(b"job", "delayed", 1)]
+        assert await kv.get("paid") is None
+        with pytest.raises(LeaseLost):
+            await run(lambda _: pytest.fail("without a job, the transaction must not start"))
+        await lock.release()
+
+    run_client(program, partitions=1)
+
+
 def test_timeout_of_a_take_never_counts_a_delivery():
     async def race(kv, delay):
         """Return whether a job that is put after `delay` was taken in time."""
