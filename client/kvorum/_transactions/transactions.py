@@ -159,6 +159,8 @@ class Transaction:
         """The jobs that this or an earlier attempt has failed to finish."""
         self._attempted: dict[int, TransactionPart] = {}
         """The reads and writes by group. Empty until the commit starts."""
+        self._spans_groups = False
+        """Whether several groups take part, including those whose writes were then discarded."""
         self._is_repeated = is_repeated
         """Whether the caller reruns the transaction after a conflict."""
         self._may_be_stale = False
@@ -621,7 +623,7 @@ class Transaction:
         try:
             await self._end(retries)
         except (NotAnInteger, OutOfBounds) as failure:
-            if len(self._attempted) > 1:  # the rejecting group has validated only its own reads
+            if self._spans_groups:  # the rejecting group has validated only its own reads
                 await self._check_fences()
                 await self._check_cause(failure)
             raise
@@ -695,6 +697,7 @@ class Transaction:
             self._check_level()
             await self._grant_leases(table, budget.deadline - loop.time())
         self._attempted = parts
+        self._spans_groups |= len(parts) > 1
         if self._parts.has_writes and budget.is_exhausted:
             raise DeadlineExceeded(
                 "the timeout expired before the transaction could commit; nothing was written"
@@ -742,7 +745,8 @@ class Transaction:
         for group, part in parts.items():
             query = Query()
             query.validate.part.CopyFrom(part)
-            if len(parts) > 1:  # the groups validate at different moments
+            # The groups validate reads, or reject an increment, at different moments.
+            if len(parts) > 1 or self._spans_groups:
                 query.validate.revision = self._parts.revision_of(group)
             route = self._caller.dispatcher.route(group)
             calls.append(self._caller.start_query(route, query, VALIDATED, seconds))

@@ -14,9 +14,13 @@ READS = {
 }
 
 
+@pytest.mark.parametrize("increments", [False, True])
 @pytest.mark.parametrize("read", READS)
-def test_key_that_is_deleted_between_two_validations_causes_a_conflict(read):
-    """The state is "busy" only while the flag exists, so no reader may see that state alone."""
+def test_key_that_is_deleted_between_two_validations_causes_a_conflict(read, increments):
+    """The state is "busy" only while the flag exists, so no reader may see that state alone.
+
+    An increment would reveal that state by raising `NotAnInteger`.
+    """
 
     async def leader_of(kv, key):
         group = (await kv.partition_of(key)).group
@@ -33,21 +37,24 @@ def test_key_that_is_deleted_between_two_validations_causes_a_conflict(read):
             async def finish_work(writer):
                 async with writer.client() as other:
                     await asyncio.sleep(0.02)
-                    await other.put(state, "idle")
+                    await other.put(state, "0")
                     await other.delete("{flag}")
                 setup.cluster.network.unclog(*link)
 
-            async def block():
-                async with kv.transaction() as t:
-                    assert await READS[read](t) is None
-                    await kv.put("{flag}", "")
-                    await kv.put(state, "busy")
+            async def observe(t):
+                assert await READS[read](t) is None
+                await kv.put("{flag}", "")
+                await kv.put(state, "busy")
+                if increments:
+                    t.increment(state)
+                    t.put("other {flag}", "")  # the primary, which validates last
+                else:
                     assert (await t.get(state)).value == b"busy"
-                    setup.cluster.network.clog(*link)
-                    setup.enter(finish_work).start()
+                setup.cluster.network.clog(*link)
+                setup.enter(finish_work).start()
 
             with pytest.raises(Conflict):
-                await block()
+                await kv.run_transaction(observe, attempts_max=1)
 
     with quiet_cluster(nodes=3, partitions=4, replicas=3) as setup:
         setup.enter(program).start()
