@@ -166,6 +166,8 @@ class Transaction:
         self._may_be_stale = False
         """Whether the reads that preceded an error have failed their validation."""
         self._is_entered = False
+        self._has_outer_writes = False
+        """Whether writes preceded a nested block, and no commit can have applied them."""
         self._warning: weakref.finalize[[], Transaction] | None = None
         self._is_over = False
         self._identity: TransactionId | None = None
@@ -561,6 +563,7 @@ class Transaction:
 
     async def __aenter__(self) -> Self:
         self._check_open()
+        self._has_outer_writes = self._is_entered and self._parts.has_writes
         self._is_entered = True
         if self._warning is not None:
             self._warning.detach()
@@ -573,7 +576,9 @@ class Transaction:
         traceback: TracebackType | None,
     ) -> None:
         with self._writing:
-            if self._is_over:  # a nested block has committed or aborted the transaction
+            # A nested block ends the transaction. If the application has caught that block's error,
+            # the outer block must still try to commit its writes.
+            if self._is_over and (error is not None or not self._has_outer_writes):
                 return
             self._is_over = True
         if error is not None:
@@ -584,10 +589,12 @@ class Transaction:
                 raise
             self._return_jobs(error)
             return
+        had_outer_writes, self._has_outer_writes = self._has_outer_writes, False
         try:
             await self._conclude()
         except BaseException as failure:
             if isinstance(failure, KvorumError) and not isinstance(failure, UnknownOutcome):
+                self._has_outer_writes = had_outer_writes
                 self._return_jobs(failure)
             else:
                 # The transaction may still commit, so `Completion.transactions` keeps counting it.

@@ -1,6 +1,7 @@
 """Tests of the exceptions of transactions, after stale reads or incorrect use."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -105,6 +106,37 @@ def test_transaction_that_is_entered_twice_commits_once():
         async def deposit(t):
             async with t:
                 t.increment("balance")
+
+        await kv.run_transaction(deposit)
+        assert (await kv.get("balance")).value == b"1"
+
+    run_client(program)
+
+
+@pytest.mark.parametrize("outer_writes", [False, True])
+def test_caught_exception_of_a_nested_block_keeps_the_outer_write(outer_writes):
+    async def program(kv):
+        async with kv.transaction() as t:
+            if outer_writes:
+                t.put("k", "")
+            with suppress(KeyError):
+                async with t:
+                    if not outer_writes:
+                        t.put("k", "")
+                    raise KeyError
+        assert (await kv.get("k") is not None) == outer_writes
+
+    run_client(program)
+
+
+def test_caught_conflict_of_a_nested_block_is_retried():
+    async def program(kv):
+        async def deposit(t):
+            t.increment("balance")
+            with suppress(Conflict):
+                async with t:
+                    if await t.get("k") is None:
+                        await kv.put("k", "")
 
         await kv.run_transaction(deposit)
         assert (await kv.get("balance")).value == b"1"
