@@ -580,7 +580,7 @@ class Transaction:
             # the outer block must still try to commit its writes.
             if self._is_over and (error is not None or not self._has_outer_writes):
                 return
-            self._is_over = True
+            has_failed, self._is_over = self._is_over, True
         if error is not None:
             try:
                 await self._check_cause(error)
@@ -603,6 +603,8 @@ class Transaction:
             raise
         for completion in self._completions:
             completion.is_committed = True
+        if has_failed:  # in a nested block, whose `_check_cause` may have discarded the writes
+            return
         for completion in self._returned:  # jobs that this attempt may have chosen not to finish
             completion.failure = None
 

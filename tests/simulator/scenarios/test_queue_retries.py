@@ -592,6 +592,24 @@ def test_lock_lost_before_the_transaction_returns_the_job(is_retried):
     run_client(program, partitions=1)
 
 
+@pytest.mark.parametrize("has_read", [False, True])
+def test_caught_error_of_a_nested_block_deletes_the_job_only_with_its_writes(has_read):
+    async def program(kv):
+        queue = kv.queue("q", retry_delay=60)
+        await queue.put("job")
+        async with queue.take() as job, kv.transaction() as t:
+            t.finish(job)
+            t.put("paid", "")
+            if has_read:
+                await t.get("price")
+            with suppress(KeyError):
+                async with t:
+                    raise KeyError
+        assert await queue.size() == (0 if await kv.get("paid") else 1)
+
+    run_client(program, partitions=1)
+
+
 def test_timeout_of_a_take_never_counts_a_delivery():
     async def race(kv, delay):
         """Return whether a job that is put after `delay` was taken in time."""
