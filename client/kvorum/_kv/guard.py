@@ -108,9 +108,13 @@ class LossGuard:
             assert self._task is not None, "a body runs in a task"
             self._cancelling = self._task.cancelling()
 
-    def lose(self, reason: str) -> None:
+    def record_loss(self, reason: str) -> None:
+        """Set `lost` without cancelling the block."""
         self._reason = reason
         self.lost.set()
+
+    def lose(self, reason: str) -> None:
+        self.record_loss(reason)
         if self._task is not None:
             self._has_cancelled = self._task.cancel()
 

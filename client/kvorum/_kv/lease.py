@@ -123,6 +123,8 @@ class Lease:
                 await lease.revoke()
                 assert await kv.get("worker/1") is None
         """
+        if reason := self._loss():  # the keeper cannot report an expiry after `give_up`
+            self._guard.record_loss(reason)
         if groups := await self._leases.give_up(*self._end()):
             caller = self._leases.caller
             await wait_for_key_deletion(caller, self._id, groups, caller.seconds(None))

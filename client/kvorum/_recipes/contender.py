@@ -103,6 +103,8 @@ class Contender:
 
     async def leave(self) -> None:
         """Revoke the lease, and wait until its key is deleted or the cluster is unreachable."""
+        if reason := self.loss():  # the keeper cannot report an expiry after `give_up`
+            self._end(reason)
         if self.hands_over and self.is_held:
             self._announce_handover()
         if groups := await self._leases.give_up(self.kept_lease):
