@@ -39,6 +39,8 @@ class Hold:
             exits, so that the exit cannot release the hold of another block.
         is_resumed: Whether the block's owner has released the lock and called `acquire` again.
         disowned_at: The value of `LockState.acquisitions` when `Lock.owned` reported the loss.
+        failed_at: The value of `LockState.acquisitions` when the released block last failed to
+            acquire the lock again.
         successor: The hold that a child task has acquired after a release inside the block.
         cancelled_by: The loss that had cancelled the block before a release inside the block.
     """
@@ -51,6 +53,7 @@ class Hold:
     is_released: bool = False
     is_resumed: bool = False
     disowned_at: int | None = None
+    failed_at: int | None = None
     successor: "Hold | None" = None
     cancelled_by: KvorumError | None = None
 

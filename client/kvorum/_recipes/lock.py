@@ -347,6 +347,8 @@ class Lock:
                     contender = await self._try()
         finally:
             if contender is None:
+                if block := self._released_block(caller):
+                    block.failed_at = self._state.acquisitions
                 caller.retire()
         if contender is None:
             return None
@@ -610,17 +612,23 @@ class Lock:
         pinned._source = self
         return pinned
 
+    def _released_block(self, caller: Owner) -> Hold | None:
+        """Return the released block that `caller` owns, or whose owner awaits `caller`."""
+        released = [block for block in self._related_blocks(caller) if block.is_released]
+        delegated = [block for block in released if block.owner.has_delegated_to(caller)]
+        return own_hold(released, caller) or inherited_hold(delegated, caller)
+
     def _resume_block(self, hold: Hold) -> None:
         """Give `hold` to the enclosing block, if the lock was released inside that block."""
         released = [block for block in self._related_blocks(hold.owner) if block.is_released]
-        delegated = [block for block in released if block.owner.has_delegated_to(hold.owner)]
-        if block := own_hold(released, hold.owner) or inherited_hold(delegated, hold.owner):
+        if released and (block := self._released_block(hold.owner)):
+            is_delegated = block.owner.has_delegated_to(hold.owner)
             self._client.holds.remove(hold)
             block.contender = hold.contender
             block.guard = hold.guard
             block.is_released = False
             block.is_resumed = True
-            block.guard.enter(block.owner.running_task() if block in delegated else None)
+            block.guard.enter(block.owner.running_task() if is_delegated else None)
         elif released:  # a child task may acquire the lock for the block, or for itself
             released[-1].successor = hold
 
@@ -660,6 +668,9 @@ class Lock:
 
     def _acquired_for(self, block: Hold, error: BaseException | None) -> Hold | None:
         """Return the hold that another thread or task has acquired for the released `block`."""
+        # If the block has tried to acquire the lock itself, earlier holds belong to other callers.
+        if block.failed_at == self._state.acquisitions:
+            return None
         child = block.successor
         if child is not None and not child.is_released:
             return None if child.owner.running_task() else child

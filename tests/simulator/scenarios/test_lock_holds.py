@@ -292,3 +292,38 @@ def test_block_that_fails_to_acquire_again_keeps_the_lock_of_an_ended_task():
         await lock.release()
 
     run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_block_that_fails_to_acquire_again_keeps_the_wrapped_acquisition_of_a_child(is_wrapped):
+    async def program(kv):
+        async def work():
+            await asyncio.shield(lock.acquire())
+            await asyncio.sleep(20)
+            assert await lock.locked()
+            await lock.release()
+
+        with suppress(Locked, TimeoutError):
+            async with kv.lock("job", timeout=10) as lock:
+                child = asyncio.create_task(work())
+                await lock.release()
+                await asyncio.sleep(1)
+                await (wait_for(lock.acquire()) if is_wrapped else lock.acquire())
+        await child
+
+    run_client(program, partitions=1)
+
+
+def test_block_releases_an_acquisition_of_a_child_that_follows_a_failed_try():
+    async def program(kv):
+        async def acquire():
+            await lock.acquire()
+
+        async with kv.lock("job") as lock:
+            await lock.release()
+            async with kv.lock("job"):
+                assert not await lock.try_acquire()
+            await asyncio.create_task(acquire())
+        assert not await lock.locked()
+
+    run_client(program, partitions=1)
