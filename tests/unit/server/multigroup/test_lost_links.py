@@ -1,0 +1,56 @@
+"""Leadership after the connection to a follower has closed."""
+
+import pytest
+
+from kvorum_proto.command_pb2 import Submission
+from kvorum_proto.levels import FITNESS_LEVEL
+from kvorum_server.config import Config
+from kvorum_server.events import PeerDisconnected, Proposed
+from kvorum_server.types import CATALOG_GROUP
+from tests.unit.server.multigroup.manager_setup import CLIENT, encoded, trio
+
+CONFIG = Config(tick_ms=100, heartbeat_ticks=1, election_ticks_min=5, election_ticks_max=10)
+TIMEOUT_TICKS = CONFIG.election_ticks_max
+
+
+def settled_trio():
+    cluster = trio(CONFIG)
+    cluster.tick(2 * TIMEOUT_TICKS)
+    leader = cluster.machines[0]
+    command = encoded(Submission(raise_level={"level": FITNESS_LEVEL}))
+    leader.turn(Proposed(CLIENT, CATALOG_GROUP, leader.request(), command))
+    cluster.tick(8 * TIMEOUT_TICKS)
+    assert [len(machine.manager.fitness.own.links) for machine in cluster.machines] == [2, 2, 2]
+    return cluster
+
+
+@pytest.mark.parametrize("delay_timeouts", [0, 1, 2, 3])
+def test_leader_stays_if_a_follower_notices_a_stopped_node_later(delay_timeouts):
+    cluster = settled_trio()
+    leader, follower, stopped = cluster.machines
+    break_link(cluster, leader, stopped)
+    cluster.tick(delay_timeouts * TIMEOUT_TICKS)
+    cluster.cut_off.add(stopped.identity)
+    follower.turn(PeerDisconnected(stopped.identity))
+    for _ in range(8 * TIMEOUT_TICKS):
+        cluster.tick()
+        assert leader.is_leader()
+
+
+def test_leader_transfers_if_only_its_own_link_stays_broken():
+    cluster = settled_trio()
+    leader, follower, unreachable = cluster.machines
+    break_link(cluster, leader, unreachable)
+    cluster.tick(7 * TIMEOUT_TICKS)
+    assert follower.is_leader()
+
+
+def break_link(cluster, first, second):
+    ends = {first.identity, second.identity}
+    cluster.message_filter = lambda sent: [
+        (sender, target, envelope)
+        for sender, target, envelope in sent
+        if {sender.identity, target} != ends
+    ]
+    first.turn(PeerDisconnected(second.identity))
+    second.turn(PeerDisconnected(first.identity))
