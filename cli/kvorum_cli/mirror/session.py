@@ -46,8 +46,6 @@ class Mirror:
 
 
 class ForeignWrite(Stop):
-    """Another client has changed a mirrored key in the destination."""
-
     def __init__(self, key: bytes) -> None:
         super().__init__(
             Exit.CONFLICT,

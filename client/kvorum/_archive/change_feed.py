@@ -38,8 +38,6 @@ BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.b
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A cut, with the clocks and the catalog that were read for it."""
-
     time_us: int
     """The median of the leaders' wall clocks."""
     clock_offset_us: int

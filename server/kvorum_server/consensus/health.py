@@ -63,8 +63,8 @@ class ReplicaHealth:
         return reported if self._core.rebuilding else {self._core.replica, *reported}
 
     def quorum_has_space(self) -> bool:
-        """Return whether the recently active replicas that have free disk space form a write
-        quorum.
+        """Return whether the recently active replicas that have free disk space and keep up with
+        the log form a write quorum.
 
         If no disk is full, return True regardless of which replicas are active.
         """

@@ -251,7 +251,7 @@ class RangeReader:
 
 async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query) -> wire.Result:
     """Run the first `query` of `request`. A serializable result is never older than a revision that
-    this node has reported.
+    this node has reported, unless the node has restarted since then and has no leader.
     """
     keyspace = context.keyspace
     if request.serializable and not keyspace.may_be_rolled_back:

@@ -43,7 +43,6 @@ class Balancing:
         self._healthy_since: dict[GroupId, int] = {}
         """The tick since which each group's successor has been healthy (see :meth:`transfer`)."""
         self._failed_transfers: dict[GroupId, int] = {}
-        """The number of unsuccessful transfers to each group's successor."""
         self._handed_over = 0
         """The tick of the last transfer."""
         self._nodes: tuple[RingNode, ...] = ()

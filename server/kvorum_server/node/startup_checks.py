@@ -82,14 +82,10 @@ def moved_members(
 
 
 def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> str:
-    """Return the address at which other nodes should reach this node. `known` is the address that
-    the cluster has stored for this node. The first of these that applies is used:
+    """Return the address at which other nodes should reach this node.
 
-    1. The ``--advertise`` option.
-    2. This node's entry in `moved`, which maps node names to their changed addresses in the
-       ``--initial-cluster`` option.
-    3. The ``--listen`` option, if it has the same host as `known`.
-    4. `known`.
+    `known` is the address that the cluster has stored for this node. `moved` maps node names to
+    their changed addresses in ``--initial-cluster``.
 
     >>> here = Config(listen="10.0.0.1:7500")
     >>> address_of_member(here, {}, "10.0.0.1:7400"), address_of_member(here, {}, "db1:7400")
