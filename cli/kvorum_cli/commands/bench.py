@@ -77,9 +77,9 @@ def bench(
 ) -> None:
     """Measure throughput and latency.
 
-    Runs puts, linearizable gets, or an equal mix from one client, with the usual protection against
-    duplicate writes. Uses keys under kvorum-bench/, writes them first if they are to be read, and
-    deletes them at the end.
+    Runs puts, linearizable gets, or an equal mix from one client. As in other commands, a retried
+    put is not applied twice. Uses keys under kvorum-bench/, writes them first if they are to be
+    read, and deletes them at the end.
     """
     plan = Plan(
         operation=operation,

@@ -42,8 +42,7 @@ class FileBudget:
 
     ``main``, ``probes`` and ``dns`` are the maxima for the ports set by the options ``listen``,
     ``http_listen`` and ``dns_listen``, respectively. ``limit`` is the process's limit on open
-    files. The three maxima add up to less than ``limit``, so that file descriptors remain for
-    storage.
+    files.
     """
 
     limit: int

@@ -91,7 +91,7 @@ class Timeline:
         self.records_sizes = False
         """Whether trailers record the size of the history, from feature level 7."""
         self.records_range_deletes = False
-        """Whether the author of a range delete includes the delete's id."""
+        """Whether authors include ``DeleteRange.id``, which links the steps of one range delete."""
         self._user = 0
         self._user_author: Author = NO_AUTHOR
         self.time_us = 0
@@ -139,7 +139,7 @@ class Timeline:
             self.author = Author(user=user, range_delete=submission.delete_range.id)
             return
         if arm == "lease_revoke":
-            # The revocation of another user's lease runs without a user, but still has an author.
+            # `user` is 0 if the caller may revoke any lease; see `Authorizer.user_to_log`.
             user = user or submission.author
         if user != self._user:
             self._user = user
