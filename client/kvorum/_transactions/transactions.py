@@ -513,8 +513,8 @@ class Transaction:
 
         Call this first in the transaction. If the queue has `retry_delay` or `deliveries_max`, any
         later failure of the transaction returns the job, even if the job's block catches the error.
-        Without these options, catching your own exception or an error about invalid data deletes
-        the job.
+        Without these options, the job is deleted if its block catches your own exception or an
+        error about invalid data, such as `DecodeError`, `NotAnInteger` or `OutOfBounds`.
 
         Args:
             job: A `Job` of the same client. Its block must enclose the commit.
