@@ -107,15 +107,20 @@ class AsyncClient(
     it. Leases survive this move; watches and views do not.
 
     Keys and values are `bytes` or `str` (encoded as UTF-8), and are returned as `bytes`; `typed`
-    converts values to other types. Durations are in seconds, or a `timedelta`. A request that times
-    out fails within about 50 ms of its deadline, and every call can be cancelled at any time. If
-    the event loop is blocked, the deadlines of pending requests are postponed by that time.
+    converts values to other types. Durations are in seconds, or a `timedelta`. A `ttl` must be at
+    least one second, unless the server's `lease_ttl_ms_min` is changed. A request that times out
+    fails within about 50 ms of its deadline, and every call can be cancelled at any time. If the
+    event loop is blocked, the deadlines of pending requests are postponed by that time.
 
     Each method lists only its specific errors. Any call may also raise `Unavailable` (including
     `Busy` and `DiskFull`), `DeadlineExceeded`, `Unauthenticated`, `PermissionDenied`,
     `WrongCluster`, `WrongLoop` and `ClientClosed`, and any write may raise `UnknownOutcome`. An
     oversized request raises `LimitExceeded`, an invalid argument (such as a key that begins with a
     zero byte) raises `InvalidRequest`, and an argument of the wrong type raises `TypeError`.
+
+    The name of a lock, semaphore, election, queue, party or barrier has 1 to 1024 bytes, including
+    the namespace. It must not contain a zero byte or begin with `}`. With a namespace, it may
+    contain `}` only if it has a `{tag}`.
 
     Args:
         endpoints: One or more nodes, as `"host:port,host:port"` or a list. The client discovers the

@@ -38,7 +38,11 @@ class KvorumError(Exception):
 
 
 class Unavailable(KvorumError):
-    """No node could serve the request before its deadline. The request was not applied."""
+    """No node could serve the request before its deadline. The request was not applied.
+
+    A call that makes several writes, such as `put_many` or `delete_range`, may have applied some of
+    them if it raises `Busy` or `DiskFull`.
+    """
 
 
 class Busy(Unavailable):
@@ -63,7 +67,7 @@ class Unauthenticated(KvorumError):
 
 class PermissionDenied(KvorumError):
     """The user lacks a permission that the request requires; the error message names it. The
-    request was not applied.
+    request was not applied, but other writes of the same `put_many` may have been.
     """
 
 
@@ -127,7 +131,9 @@ class PartlyReverted(RevertConflict):
 
 
 class InvalidRequest(KvorumError, ValueError):
-    """The request is invalid; retrying it unchanged cannot succeed."""
+    """The request is invalid, or is not allowed now, for example because the cluster's feature
+    level is too low. Fix the cause before retrying.
+    """
 
 
 class Malformed(InvalidRequest):
@@ -135,7 +141,11 @@ class Malformed(InvalidRequest):
 
 
 class LimitExceeded(InvalidRequest):
-    """The request is too large, too deeply nested, or has too many operations."""
+    """The request is too large, too deeply nested, or has too many operations.
+
+    Also raised if a `ttl` is out of range, or if a capacity such as `leases_max` is exhausted. In
+    the latter case, a later retry can succeed.
+    """
 
 
 class RangeTooLarge(InvalidRequest):
@@ -199,7 +209,10 @@ class FutureRevision(KvorumError):
 
 
 class KeyNotFound(KvorumError):
-    """The request requires a key that does not exist."""
+    """A required key does not exist, as when `revert` finds no selected key in a backup.
+
+    `get` and `delete` do not raise this error for an absent key.
+    """
 
 
 class LeaseNotFound(KvorumError):

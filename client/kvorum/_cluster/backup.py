@@ -140,7 +140,8 @@ class BackupMethods(KeyValue):
             A summary of the backup.
 
         Raises:
-            Busy: The node is already serving its maximum number of backups.
+            Busy: Concurrent backups would read more than `backup_streams_max` partitions from a
+                node.
             InvalidRequest: `source` is not a node, or `without` names a partition that does not
                 exist or is not lost.
             OSError: The file cannot be written.

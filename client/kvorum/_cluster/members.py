@@ -76,7 +76,8 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The name or address is in use, or there would be too many voters.
+            InvalidRequest: The name or address is in use, or the cluster would exceed 64 members
+                or, if it has a single partition, seven voters.
 
         Example::
 
@@ -110,7 +111,8 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The cluster rejects the replacement; the message gives the reason.
+            InvalidRequest: The cluster rejects the replacement, for example because the member does
+                not exist or is leaving, or another member has `new_name` or `address`.
 
         Example::
 
@@ -134,7 +136,8 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The member does not exist, or there would be too many voters.
+            InvalidRequest: The member does not exist, has not joined or is leaving, or a cluster
+                with a single partition would exceed seven voters.
 
         Example::
 
@@ -149,14 +152,17 @@ class MemberMethods(KeyValue):
     async def remove_member(self, name: str, *, timeout: Duration | None = None) -> None:
         """Remove a member, or cancel the addition of a node that has not joined yet.
 
-        Removal is permanent: the node's data directory can never rejoin this cluster.
+        Removal is permanent: the node's data directory can never rejoin this cluster. If a
+        replacement with the same name has not joined yet, the call only cancels that replacement
+        (from feature level 2 on).
 
         Args:
             name: The name of the node.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: A group currently needs the member; the message gives the reason.
+            InvalidRequest: The member does not exist or is still needed, for example because the
+                other members cannot hold all replicas.
 
         Example::
 
@@ -173,7 +179,8 @@ class MemberMethods(KeyValue):
     ) -> None:
         """Move a member's partitions to other nodes, without removing the member.
 
-        This applies to clusters with several partitions.
+        The move is complete when no partition in `Membership.groups` lists the member and
+        `Membership.settled` is true.
 
         Args:
             name: The name of the member.
@@ -181,8 +188,8 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The member does not exist or is being removed, or the other members
-                cannot hold all replicas.
+            InvalidRequest: The cluster has a single partition, the member does not exist or is
+                being removed, or the other members cannot hold all replicas.
 
         Example::
 
@@ -326,7 +333,7 @@ class MemberMethods(KeyValue):
         outcome.
 
         Args:
-            group: The number of a partition, or 0 for the catalog.
+            group: The number of a partition, or 0 for the catalog, which stores members and users.
             target: The name of the new leader. By default the leader chooses one.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 

@@ -77,7 +77,7 @@ class UserMethods(KeyValue):
 
         Raises:
             InvalidRequest: The name is in use, a role does not exist, or the password is empty or
-                too long.
+                longer than 1024 bytes.
 
         Example::
 
@@ -105,7 +105,8 @@ class UserMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The user does not exist, or the password is empty or too long.
+            InvalidRequest: The user does not exist, or the password is empty or longer than 1024
+                bytes.
 
         Example::
 
@@ -244,7 +245,9 @@ class UserMethods(KeyValue):
             prefix: Select the keys with this prefix; `""` selects all keys.
             read: Allow reading the keys.
             write: Allow writing the keys.
-            capabilities: Any of `"members"`, `"backup"`, `"users"` and `"status"`.
+            capabilities: Cluster-wide permissions: `"members"` (change members and limits, and run
+                maintenance), `"backup"` (save backups and read every key), `"users"` (manage users
+                and roles) and `"status"` (read status and metrics).
             users: The users to assign the role to.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 

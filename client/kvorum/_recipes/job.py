@@ -93,14 +93,15 @@ class Job:
     @property
     def deliveries(self) -> int:
         """The number of this job's deliveries that count toward `deliveries_max`, including this
-        one.
+        one. With `retry_delay` or `deliveries_max`, the first three deliveries that end because the
+        consumer is cancelled, interrupted or closed do not count.
         """
         return self._require_taken().deliveries
 
     @property
     def remaining(self) -> float:
         """The seconds left on this consumer's lease on the job. No other consumer can get the job
-        during this time, even if the client fails to renew the lease.
+        during this time, even if the client fails to renew the lease, unless the lease is revoked.
         """
         return self._require_taken().contender.remaining
 

@@ -189,7 +189,10 @@ class Lock:
 
     @property
     def remaining(self) -> float:
-        """The seconds for which the lock stays held even without renewal; 0 if it is not held."""
+        """The seconds for which the lock stays held even without renewal; 0 if it is not held.
+
+        `AsyncClient.break_lock` can end the hold earlier.
+        """
         hold = self._presumed()
         return hold.contender.remaining if hold else 0.0
 

@@ -52,7 +52,7 @@ class RecipeMethods(KeyValue):
             function: Receives the value (None if the key is absent) and returns the new value, or
                 None to leave the key unchanged. It may be a coroutine function. It may be called
                 several times, so it should have no side effects.
-            attempts_max: The maximum number of attempts.
+            attempts_max: The maximum number of attempts; 100 by default.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -76,7 +76,7 @@ class RecipeMethods(KeyValue):
 
         Args:
             key: The key.
-            attempts_max: The maximum number of attempts per update.
+            attempts_max: The maximum number of attempts per update; 100 by default.
 
         Returns:
             An `Optimistic` for the key.
@@ -173,7 +173,7 @@ class RecipeMethods(KeyValue):
     def lease(self, ttl: Duration = 10.0, *, cancel_on_loss: bool = False) -> Lease:
         """Create a lease that is renewed automatically during an `async with` block.
 
-        Its keys are deleted when the block ends, or at most `ttl` seconds after the process dies.
+        Its keys are deleted when the block ends, or within about `ttl` seconds if the process dies.
         If the lease cannot be renewed for `ttl` seconds, the block raises `LeaseLost`.
 
         Args:
@@ -220,7 +220,7 @@ class RecipeMethods(KeyValue):
             A `Lock` to acquire with `async with`.
 
         Raises:
-            InvalidRequest: `name` or `ttl` is invalid.
+            InvalidRequest: `name` or `ttl` is invalid; see `AsyncClient` for valid names.
 
         Example::
 
@@ -265,7 +265,7 @@ class RecipeMethods(KeyValue):
             A `ReadWriteLock`; call its `read` or `write` method.
 
         Raises:
-            InvalidRequest: `name` is invalid.
+            InvalidRequest: `name` is invalid; see `AsyncClient` for valid names.
 
         Example::
 
@@ -310,7 +310,7 @@ class RecipeMethods(KeyValue):
             A `Semaphore`; call its `permit` method.
 
         Raises:
-            InvalidRequest: `name` or `permits` is invalid.
+            InvalidRequest: `name` or `permits` is invalid; see `AsyncClient` for valid names.
 
         Example::
 
@@ -400,7 +400,7 @@ class RecipeMethods(KeyValue):
             An `Election`; call `campaign` to lead, or `leader` and `observe` to follow.
 
         Raises:
-            InvalidRequest: `name` is invalid.
+            InvalidRequest: `name` is invalid; see `AsyncClient` for valid names.
 
         Example::
 
@@ -505,7 +505,7 @@ class RecipeMethods(KeyValue):
             The `Queue`.
 
         Raises:
-            InvalidRequest: `name` or an option is invalid.
+            InvalidRequest: `name` or an option is invalid; see `AsyncClient` for valid names.
 
         Example::
 
@@ -527,7 +527,7 @@ class RecipeMethods(KeyValue):
             A `Party`; call `join` to take part, or `members` and `observe` to list it.
 
         Raises:
-            InvalidRequest: `name` or `ttl` is invalid.
+            InvalidRequest: `name` or `ttl` is invalid; see `AsyncClient` for valid names.
 
         Example::
 
@@ -547,7 +547,7 @@ class RecipeMethods(KeyValue):
             The `Barrier`.
 
         Raises:
-            InvalidRequest: `name` is invalid.
+            InvalidRequest: `name` is invalid; see `AsyncClient` for valid names.
 
         Example::
 
@@ -581,7 +581,8 @@ class RecipeMethods(KeyValue):
             A `DoubleBarrier` to enter with `async with`.
 
         Raises:
-            InvalidRequest: `name`, `parties` or `ttl` is invalid.
+            InvalidRequest: `name`, `parties` or `ttl` is invalid; see `AsyncClient` for valid
+                names.
 
         Example::
 

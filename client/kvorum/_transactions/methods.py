@@ -133,7 +133,7 @@ class TransactionMethods(KeyValue):
             function: A coroutine function (a plain function for `Client`) that receives the
                 transaction. It may be called many times, so it should have no side effects.
             protocol: `"2pc"` or `"3pc"`; see `transaction`.
-            attempts_max: The maximum number of attempts.
+            attempts_max: The maximum number of attempts; 100 by default.
             holding: Commit only while this lock or job is held, as in `put`.
             timeout: The deadline for all attempts together, in seconds. Defaults to the client's
                 `timeout`.
@@ -245,7 +245,8 @@ class TransactionMethods(KeyValue):
         """List the transactions that are still in progress in at least one partition.
 
         A transaction that finishes during this call may still be listed. Each partition reports at
-        most 10,000 transactions that hold locks there, and 10,000 that it has decided.
+        most 10,000 transactions that hold locks there, and 10,000 that it has decided. When auth is
+        enabled, the call requires the `members` capability.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.

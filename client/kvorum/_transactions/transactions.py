@@ -127,7 +127,9 @@ class Transaction:
     methods raise `InvalidRequest`. A transaction that has writes but is never entered causes a
     warning when it is garbage collected.
 
-    The transaction reads each partition from a snapshot: the revision of its first read there.
+    The transaction reads each partition from a snapshot: the revision of its first read there. In
+    each partition, a transaction that writes is limited to 2 MiB and, by default, to 1000 reads,
+    scans and writes in total (the server's `transaction_keys_max`).
     """
 
     def __init__(
@@ -397,7 +399,7 @@ class Transaction:
                 acts like False, but warns if the transaction has read the key with a lease or TTL.
 
         Raises:
-            InvalidRequest: The key is reserved, or the transaction has ended.
+            InvalidRequest: The key begins with a zero byte, or the transaction has ended.
 
         Example::
 
@@ -429,7 +431,7 @@ class Transaction:
             key: The key.
 
         Raises:
-            InvalidRequest: The key is reserved, or the transaction has ended.
+            InvalidRequest: The key begins with a zero byte, or the transaction has ended.
 
         Example::
 
@@ -513,8 +515,10 @@ class Transaction:
 
         Call this first in the transaction. If the queue has `retry_delay` or `deliveries_max`, any
         later failure of the transaction returns the job, even if the job's block catches the error.
-        Without these options, the job is deleted if its block catches your own exception or an
-        error about invalid data, such as `DecodeError`, `NotAnInteger` or `OutOfBounds`.
+        Without these options, the job is deleted if its block catches your own exception,
+        `DecodeError`, `OutOfBounds` or `InvalidRequest` (including `NotAnInteger`). The job still
+        returns if the error is a `TimeoutError`, if the transaction's reads may have been stale, or
+        if a capacity such as `leases_max` was exhausted.
 
         Args:
             job: A `Job` of the same client. Its block must enclose the commit.

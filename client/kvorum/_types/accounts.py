@@ -44,7 +44,9 @@ class Role:
     Attributes:
         name: The name of the role.
         grants: The permissions for keys.
-        capabilities: Any of `"members"`, `"backup"`, `"users"` and `"status"`.
+        capabilities: Cluster-wide permissions: `"members"` (change members and limits, and run
+            maintenance), `"backup"` (save backups and read every key), `"users"` (manage users and
+            roles) and `"status"` (read status and metrics).
     """
 
     name: str

@@ -31,7 +31,7 @@ class LeaseInfo:
         ttl: The time to live in seconds.
         remaining: The seconds until the lease expires.
         key_count: The number of attached keys.
-        keys: The attached keys; empty in the result of `AsyncClient.leases`.
+        keys: The attached keys; empty with `of_key`, and in the result of `AsyncClient.leases`.
     """
 
     id: int

@@ -59,7 +59,9 @@ class StateComparison:
         group: The number of the group.
         leader: The name of the leader that ran the comparison.
         differs: Whether any replicas differ.
-        finding: A one-line description of the result.
+        finding: One line with the compared log index, the verdict, the hash of the majority's data,
+            and the replicas that differ or did not respond. An example is `"entry 7: equal
+            (5f3a9c0e12b4d6ab)"`.
         has_quorum: False if too few replicas responded for a conclusive result.
     """
 

@@ -300,7 +300,7 @@ class NodeStatus:
     wall_time: float = 0.0
     """The node's clock, as Unix time."""
     clock_steps: int = 0
-    """The number of times that the clock was stepped since the node started."""
+    """How often the system clock has jumped by about 0.5 seconds or more since the node started."""
     certificate_ends: float = 0.0
     """The Unix time at which the node's TLS certificate expires; 0 without TLS."""
     ca_ends: float = 0.0

@@ -103,7 +103,7 @@ class HistoryMethods(KeyValue):
         from_backup: str | os.PathLike[str] | None = None,
         timeout: Duration | None = None,
     ) -> AsyncIterator[Event | BulkChange]:
-        """Iterate over the `history` of a prefix, with one entry per bulk change.
+        """Iterate over the `history` of a prefix, with one entry per `BulkChange`.
 
         Args:
             prefix: Select the keys with this prefix.

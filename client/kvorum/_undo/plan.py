@@ -123,8 +123,10 @@ class Revert:
         source: For an archive, the folder that was read, which ends with the cluster id. Otherwise
             None.
         authors: With `dry_run`, the author of the last change of each key to write, if the history
-            has that change. With more than 500 keys, further authors may be missing.
-        warnings: Messages about a doubtful target, pattern or backup, or about skipped keys.
+            has that change. An author is a user name, `"(anonymous)"`, or `"(expired)"` for a lease
+            expiry. With more than 500 keys, further authors may be missing.
+        warnings: Messages about skipped keys and likely mistakes, such as a partial backup or, with
+            `dry_run`, a pattern that matches no key or a target in the middle of a bulk change.
         conflicts: The keys that were not written because they changed after `revert` compared
             them with the earlier state (the preview).
     """

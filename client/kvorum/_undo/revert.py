@@ -148,8 +148,8 @@ class RevertMethods(KeyValue):
             diff: Keep the current values for `Revert.replaced`.
             dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`. Warnings are
                 then only stored in `Revert.warnings`, and not also issued as `UserWarning`.
-            read_progress: A plain function that is called while an archive is read, with the
-                activity, the bytes done, and their total or None.
+            read_progress: A plain function that is called while an archive is read, with the name
+                of the phase (such as `"selecting keys"`), the bytes done, and their total or None.
             timeout: The deadline for each request, in seconds.
 
         Returns:

@@ -115,7 +115,7 @@ class Cluster:
 
         Args:
             group: The number of the partition, as in `kv.partition_of(key).group`.
-            timeout: The maximum wait in seconds.
+            timeout: The maximum wait in seconds; 60 by default.
 
         Returns:
             The leader's `Node`.
