@@ -168,8 +168,11 @@ class Transaction:
         self._may_be_stale = False
         """Whether the reads that preceded an error have failed their validation."""
         self._is_entered = False
-        self._has_outer_writes = False
-        """Whether writes preceded a nested block, and no commit can have applied them."""
+        self._write_count = 0
+        self._nested_blocks: list[int] = []
+        """The `_write_count` at the start of each open block, except the outermost one."""
+        self._nested_error: BaseException | None = None
+        """The error that left the writes of a nested block incomplete."""
         self._warning: weakref.finalize[[], Transaction] | None = None
         self._is_over = False
         self._identity: TransactionId | None = None
@@ -505,6 +508,7 @@ class Transaction:
             raise TypeError(f"queue must come from kv.queue(name), not be {type(queue).__name__}")
         original._check_client(self._caller)
         self._parts.jobs.append(NewJob(original, as_bytes(value, "value"), as_delay_ms(delay)))
+        self._write_count += 1
         self._expect_commit(original)
 
     def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:
@@ -548,6 +552,7 @@ class Transaction:
         with self._writing:
             self._check_open()
             self._parts.write(key, write)
+            self._write_count += 1
         self._expect_commit(key[:60])  # the warning quotes the start of the key
 
     def _expect_commit(self, written: object) -> None:
@@ -567,7 +572,8 @@ class Transaction:
 
     async def __aenter__(self) -> Self:
         self._check_open()
-        self._has_outer_writes = self._is_entered and self._parts.has_writes
+        if self._is_entered:
+            self._nested_blocks.append(self._write_count)
         self._is_entered = True
         if self._warning is not None:
             self._warning.detach()
@@ -579,26 +585,26 @@ class Transaction:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        with self._writing:
-            # A nested block ends the transaction. If the application has caught that block's error,
-            # the outer block must still try to commit its writes.
-            if self._is_over and (error is not None or not self._has_outer_writes):
-                return
-            has_failed, self._is_over = self._is_over, True
-        if error is not None:
-            try:
-                await self._check_cause(error)
-            except BaseException as failure:
-                self._return_jobs(failure)
-                raise
-            self._return_jobs(error)
+        if self._nested_blocks:  # only the outermost block commits
+            has_written = self._nested_blocks.pop() < self._write_count
+            if error is not None and has_written:
+                self._nested_error = error
             return
-        had_outer_writes, self._has_outer_writes = self._has_outer_writes, False
+        with self._writing:
+            self._is_over = True
+        if error is not None:
+            await self._abort(error)
+            return
+        if self._nested_error is not None:
+            await self._abort(self._nested_error)
+            raise InvalidRequest(
+                "nothing was written, because a nested block of the transaction failed after a "
+                "write; catch that block's error outside the transaction"
+            ) from self._nested_error
         try:
             await self._conclude()
         except BaseException as failure:
             if isinstance(failure, KvorumError) and not isinstance(failure, UnknownOutcome):
-                self._has_outer_writes = had_outer_writes
                 self._return_jobs(failure)
             else:
                 # The transaction may still commit, so `Completion.transactions` keeps counting it.
@@ -607,10 +613,16 @@ class Transaction:
             raise
         for completion in self._completions:
             completion.is_committed = True
-        if has_failed:  # in a nested block, whose `_check_cause` may have discarded the writes
-            return
         for completion in self._returned:  # jobs that this attempt may have chosen not to finish
             completion.failure = None
+
+    async def _abort(self, error: BaseException) -> None:
+        try:
+            await self._check_cause(error)
+        except BaseException as failure:
+            self._return_jobs(failure)
+            raise
+        self._return_jobs(error)
 
     def _return_jobs(self, error: BaseException) -> None:
         """Undo `finish`, because this transaction will never commit.

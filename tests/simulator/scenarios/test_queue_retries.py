@@ -605,7 +605,8 @@ def test_caught_error_of_a_nested_block_deletes_the_job_only_with_its_writes(has
             with suppress(KeyError):
                 async with t:
                     raise KeyError
-        assert await queue.size() == (0 if await kv.get("paid") else 1)
+        assert await kv.get("paid") is not None
+        assert await queue.size() == 0
 
     run_client(program, partitions=1)
 

@@ -1,11 +1,11 @@
 """Tests of the exceptions of transactions, after stale reads or incorrect use."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
-from kvorum import Conflict, DeadlineExceeded, OutOfBounds
+from kvorum import Conflict, DeadlineExceeded, InvalidRequest, OutOfBounds
 from tests.simulator.scenarios.contention import KEYS, write_until
 from tests.simulator.scenarios.process_cluster import run_client
 
@@ -113,18 +113,37 @@ def test_transaction_that_is_entered_twice_commits_once():
     run_client(program)
 
 
-@pytest.mark.parametrize("outer_writes", [False, True])
-def test_caught_exception_of_a_nested_block_keeps_the_outer_write(outer_writes):
+@pytest.mark.parametrize("reads", [False, True])
+@pytest.mark.parametrize("inner_write", [None, "put", "enqueue"])
+def test_caught_error_of_a_nested_block_prevents_the_commit_only_after_a_write(reads, inner_write):
     async def program(kv):
-        async with kv.transaction() as t:
-            if outer_writes:
-                t.put("k", "")
-            with suppress(KeyError):
+        with pytest.raises(InvalidRequest, match="nested") if inner_write else nullcontext():
+            async with kv.transaction() as t:
+                t.put("outer", "")
+                if reads:
+                    await t.get("other")
+                with suppress(KeyError):
+                    async with t:
+                        if inner_write == "put":
+                            t.put("inner", "")
+                        elif inner_write == "enqueue":
+                            t.enqueue(kv.queue("q"), "")
+                        raise KeyError
+        keys = [item.key async for item in kv.scan(prefix="")]
+        assert keys == ([] if inner_write else [b"outer"])
+        assert await kv.queue("q").size() == 0
+
+    run_client(program)
+
+
+def test_error_after_a_nested_block_discards_that_blocks_writes():
+    async def program(kv):
+        with suppress(KeyError):
+            async with kv.transaction() as t:
                 async with t:
-                    if not outer_writes:
-                        t.put("k", "")
-                    raise KeyError
-        assert (await kv.get("k") is not None) == outer_writes
+                    t.put("k", "")
+                raise KeyError
+        assert await kv.get("k") is None
 
     run_client(program)
 
