@@ -219,7 +219,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
     add("--clients", type=int, help="for availability: clients (default: depends on the row)")
-    add("--gib", type=float, help="GiB of values (default: large 10; storage 0.5)")
+    add("--gib", type=float, help="GiB of values (default: large 10; archive 1; others 0.5)")
     return parser
 
 

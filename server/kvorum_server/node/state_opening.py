@@ -6,7 +6,7 @@ vote. The node quarantines the corrupt database and starts with an empty one.
 
 Each group whose log is still complete is rebuilt by replaying that log. The other groups get their
 data from peers (see ``storage/lost_state.py``). Meanwhile their replicas on this node are
-rebuilding and cannot lead, and the node's status shows an alarm.
+rebuilding, and the node's status shows an alarm.
 
 The database is corrupt if its files or rows cannot be read, if rows contradict each other, or if it
 lacks changes that the log records as flushed. A full disk or a permission error is not corruption.
