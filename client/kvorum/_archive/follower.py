@@ -435,6 +435,8 @@ class Archiver:
         if self._options.keep_seconds is not None:
             self._keep_us = int(self._options.keep_seconds * 1e6)
             return
+        if not self._tail.last.header.number:
+            return  # the segments may be only temporarily unreadable, so keep their retention
         keep_us = await in_daemon_thread(
             lambda: inherited_keep_us(self._archive, self._tail.last.header)
         )

@@ -26,6 +26,7 @@ def inspect_archive(archive: Archive, show: Show) -> Report:
         index = Index(archive)
     except Damaged as damage:
         return Report(problems=[str(damage)])
+    archive = index.archive
     report = Report()
     oldest = index.newest.oldest_segment
     expected = oldest

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from kvorum._archive.errors import ArchiveError, InvalidArchive
-from kvorum._archive.objects import Archive
+from kvorum._archive.objects import Archive, ArchiveSegment
 from kvorum._archive.store import Damaged, DirectoryStore, Store
 from kvorum._archive.tail import IDLE_US
 from kvorum_proto.archive_pb2 import SegmentHeader
@@ -101,11 +101,34 @@ def time_text(time_us: int) -> str:
     return from_microseconds(time_us).isoformat()
 
 
+class _SearchedArchive(Archive):
+    """An archive in which a segment stays damaged after one failed read.
+
+    A read error may be temporary. A search skips damaged segments and later reads some of them
+    again, so it would otherwise accept a segment that it has never compared.
+    """
+
+    def __init__(self, archive: Archive) -> None:
+        super().__init__(archive.store, archive.cluster)
+        self._damage: dict[int, str] = {}
+
+    def segment(self, number: int) -> ArchiveSegment:
+        if number in self._damage:
+            raise Damaged(self._damage[number])
+        try:
+            return super().segment(number)
+        except Damaged as damage:
+            self._damage[number] = str(damage)
+            raise
+
+
 class Index:
     """Searches the segments of `archive` that have not expired."""
 
     def __init__(self, archive: Archive, numbers: list[int] | None = None) -> None:
-        self.archive = archive
+        archive = _SearchedArchive(archive)
+        self.archive: Archive = archive
+        """Reads that depend on the result of a search must use this archive."""
         numbers = numbers or archive.numbers()
         newest = archive.first_readable(reversed(numbers))
         # If no segment is readable, `segment` raises `Damaged` with the reason.

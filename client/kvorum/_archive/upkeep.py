@@ -50,7 +50,7 @@ def is_base_due(last: SegmentHeader, now_us: int, keep_us: int) -> bool:
 
 def inherited_keep_us(archive: Archive, last: SegmentHeader) -> int:
     """Return the retention without ``--keep``: the default, or the archive's if that is longer."""
-    if last.keep_us or not last.number:
+    if last.keep_us:
         return max(last.keep_us, DEFAULT_KEEP_US)
     # Release 0.5 did not record the retention, so it is inferred from the oldest segment. Segments
     # expire together with their daily base, so an archive with the default retention may reach back
@@ -92,6 +92,7 @@ def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = No
     Before earlier segments may expire, verify the base that replaces them.
     """
     index = Index(archive, numbers)
+    archive = index.archive
     # With wall clocks, one wrong time could expire the whole archive, or nothing for years.
     cutoff_us = steady_time_us(index.newest) - keep_us
     kept = index.first(lambda header: steady_time_us(header) >= cutoff_us, index.numbers)

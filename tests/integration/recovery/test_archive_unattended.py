@@ -1,17 +1,20 @@
 """A follower handles disk snapshots, wrong clocks, damage and restarts without an operator."""
 
 import shutil
+from contextlib import suppress
 
 import pytest
 
 from kvorum._archive.lookup import NotCovered, locate
+from kvorum._archive.objects import Archive
 from kvorum._archive.state import archived_state
-from kvorum._archive.store import DirectoryStore, StoreFailed
-from kvorum._archive.upkeep import DAY_US, is_base_due
+from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
+from kvorum._archive.upkeep import DAY_US, is_base_due, oldest_needed
 from tests.integration.support.archive import Site, cluster, follower, following, now_us, site
 from tests.integration.support.released import RELEASES, installed
 from tests.kit.cluster import Cluster, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
+from tests.kit.weak_disk import WeakDisk
 
 pytestmark = pytest.mark.slow
 
@@ -182,3 +185,28 @@ async def test_restore_prints_its_source(site, tmp_path):
     done = run_program(KVORUM, "backup", "restore", str(site.root), "--data", str(tmp_path / "new"))
     assert done.returncode == 0, done.stderr
     assert f"restoring from {site.root}/{newest(site).cluster_id.hex()}" in done.stderr
+
+
+async def test_inherited_retention_survives_segments_that_are_briefly_unreadable(site):
+    await site.write(await site.follower(keep=90 * 86_400), "1")
+    await site.write(follower := await site.follower(keep=None), "2")
+    intact = {path: path.read_bytes() for path in site.files("segments")}
+    for path in intact:
+        path.write_bytes(b"")
+    await site.write(follower, "3")  # finds the damage
+    await follower.step()
+    for path, content in intact.items():
+        path.write_bytes(content)
+    assert (site.value(), newest(site).keep_us) == (b"3", 90 * DAY_US)
+
+
+async def test_temporary_read_errors_expire_no_segment_of_the_retention(site, follower):
+    await follower.renew_base()
+    for value in "123":
+        await site.write(follower, value)
+    cluster_id = newest(site).cluster_id.hex()
+    for first in range(1, 10):
+        for failures in range(4):
+            archive = Archive(WeakDisk(site.root, range(first, first + failures)), cluster_id)
+            with suppress(Damaged):
+                assert oldest_needed(archive, DAY_US) == 1

@@ -2,7 +2,7 @@
 
 import io
 import random
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -15,13 +15,14 @@ from kvorum._archive.objects import Archive, segment_name
 from kvorum._archive.s3_store import S3Store, reason_of
 from kvorum._archive.segment_file import SegmentReader, SegmentWriter
 from kvorum._archive.segment_times import SegmentTimes
-from kvorum._archive.store import DirectoryStore
+from kvorum._archive.store import Damaged, DirectoryStore
 from kvorum._archive.tail import NewBase, Tail, append
 from kvorum._archive.upkeep import DAY_US, inherited_keep_us
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.wire.backup_file import CorruptBackup
+from tests.kit.weak_disk import WeakDisk
 
 SECOND = 1_000_000
 
@@ -73,6 +74,16 @@ def archive_of(root, clocks, cluster="ab" * 16, *, is_one_process=False):
         header.cluster_id = bytes.fromhex(cluster)
         tail = append(archive, header, file, SegmentWriter(file, header).finish())
     return archive
+
+
+@pytest.mark.parametrize("failures", [1, 3])
+def test_temporary_read_errors_select_no_other_segment(tmp_path, failures):
+    cluster = archive_of(tmp_path, [(t, t) for t in range(10, 100, 10)]).cluster
+    for number in range(2, 10):
+        for first in range(1, 10):
+            archive = Archive(WeakDisk(tmp_path, range(first, first + failures)), cluster)
+            with suppress(Damaged):
+                assert Index(archive).at((10 * number - 5) * SECOND).number == number
 
 
 @pytest.mark.parametrize("error", [-900, 900])
