@@ -36,9 +36,9 @@ HUNG_MS: Final = 5000
 """The duration of a sync from which a slow disk counts as hung."""
 
 CONNECT_TIMEOUTS: Final = 5
-"""The number of election timeouts for which a peer's links cannot justify a transfer, after that
-peer gains a link or a connection of this node closes. The nodes do not notice a start or a stop at
-the same time, so some briefly have more links than others.
+"""The number of election timeouts that must pass after a peer gains a link, before its links can
+justify a transfer. A node that starts does not connect to all peers at the same time, so some peers
+briefly have more links than others.
 """
 
 
@@ -58,7 +58,6 @@ class Fitness:
         self._config = config
         self._peers = peers
         self._interval_ms = config.election_ticks_max * config.tick_ms
-        self._connect_ticks = CONNECT_TIMEOUTS * config.election_ticks_max
         valid_ms = self._interval_ms * 5 // 2  # long enough for one report to be lost
         self.own = FitnessReport(
             sync_ms=0, is_slow=False, lacks_accounts=False, links=(), valid_ms=valid_ms
@@ -72,7 +71,6 @@ class Fitness:
         """
         self._links_count_at: dict[NodeId, int] = {}
         """The tick from which each peer's links count (see ``CONNECT_TIMEOUTS``)."""
-        self._own_links_count_at = 0
         self._had_slow_disk = False
         self._outranked_since: dict[GroupId, int] = {}
         """The tick since which each group that this node leads has had a better voter."""
@@ -82,7 +80,7 @@ class Fitness:
     def receive(self, peer: NodeId, report: FitnessReport, ticks: int) -> None:
         before = self._reports.get(peer)
         if before is None or len(report.links) > len(before.links):
-            self._links_count_at[peer] = ticks + self._connect_ticks
+            self._links_count_at[peer] = ticks + CONNECT_TIMEOUTS * self._config.election_ticks_max
         self._reports[peer] = report
         if peer not in self._probations:
             self._probations[peer] = Probation(self._config)
@@ -96,12 +94,10 @@ class Fitness:
         """
         self._ticks = ticks
         for peer, expires_at in list(self._expires_at.items()):
-            if peer in self._reports and peer not in self._peers:
-                self._own_links_count_at = ticks + self._connect_ticks
             if expires_at < ticks or peer not in self._peers:
                 self._reports.pop(peer, None)
-            # After a connection closes, its link counts until the last report expires. All nodes
-            # then lose a dead peer at about the same time, so none seems to have more links.
+            # After a connection closes, `own` keeps its link until the last report expires, whereas
+            # `send` omits it immediately. When a node stops, no peer thus seems to have more links.
             if expires_at < ticks:
                 del self._expires_at[peer], self._links_count_at[peer], self._probations[peer]
         sync_ticks = self._stalls.effective_ticks(ticks, sync_ticks)
@@ -119,8 +115,13 @@ class Fitness:
         """Send this node's report periodically, and when its rank has changed."""
         if now >= self._send_at and level >= FITNESS_LEVEL:
             self._send_at = now + self._interval_ms
+            own = self.own
+            links = tuple(link for link in own.links if link in self._peers)
+            report = FitnessReport(
+                own.sync_ms, own.is_slow, own.lacks_accounts, links, own.valid_ms
+            )
             for peer in sorted(self._peers):
-                outbox.send(peer, Envelope(CATALOG_GROUP, 0, 0, self.own))
+                outbox.send(peer, Envelope(CATALOG_GROUP, 0, 0, report))
 
     def update_replicas(self, replicas: Mapping[GroupId, Replica]) -> None:
         """Set the attributes of `replicas` that describe slow disks."""
@@ -264,10 +265,10 @@ class Fitness:
         report = self._reports[peer]
         if report.is_slow or rank(report) >= rank(self.own):
             return False
-        if self.own.is_slow or self.own.lacks_accounts:
-            return True
-        # Only its links make the peer better, so they must have lasted for `CONNECT_TIMEOUTS`.
-        return self._ticks >= max(self._links_count_at[peer], self._own_links_count_at)
+        # If only its links make the peer better, they must have lasted for `CONNECT_TIMEOUTS`.
+        return (
+            self.own.is_slow or self.own.lacks_accounts or self._ticks >= self._links_count_at[peer]
+        )
 
     def _successors(self, replica: Replica, better: set[NodeId]) -> list[NodeId]:
         """Return the best voters among `better`, if they can be elected without a slow disk."""

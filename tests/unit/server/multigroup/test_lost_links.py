@@ -24,16 +24,20 @@ def settled_trio():
     return cluster
 
 
-@pytest.mark.parametrize("delay_timeouts", [0, 1, 2, 3])
-def test_leader_stays_if_a_follower_notices_a_stopped_node_later(delay_timeouts):
+@pytest.mark.parametrize("slowdown", [1, 2])
+def test_leader_stays_if_a_node_stops_while_the_other_follower_misses_ticks(slowdown):
     cluster = settled_trio()
     leader, follower, stopped = cluster.machines
-    break_link(cluster, leader, stopped)
-    cluster.tick(delay_timeouts * TIMEOUT_TICKS)
     cluster.cut_off.add(stopped.identity)
+    leader.turn(PeerDisconnected(stopped.identity))
     follower.turn(PeerDisconnected(stopped.identity))
-    for _ in range(8 * TIMEOUT_TICKS):
-        cluster.tick()
+    for tick in range(8 * TIMEOUT_TICKS):
+        leader.tick()
+        if tick % slowdown == 0:
+            follower.tick()
+        else:
+            follower.now += CONFIG.tick_ms
+        cluster.settle()
         assert leader.is_leader()
 
 
@@ -41,7 +45,7 @@ def test_leader_transfers_if_only_its_own_link_stays_broken():
     cluster = settled_trio()
     leader, follower, unreachable = cluster.machines
     break_link(cluster, leader, unreachable)
-    cluster.tick(7 * TIMEOUT_TICKS)
+    cluster.tick(4 * TIMEOUT_TICKS)
     assert follower.is_leader()
 
 
