@@ -15,6 +15,17 @@ from kvorum_proto.net.tls import TlsFiles
 
 DAY = datetime.timedelta(days=1)
 HERE = ("localhost", "127.0.0.1")
+CA_USAGE = x509.KeyUsage(
+    digital_signature=False,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    key_cert_sign=True,
+    crl_sign=True,
+    encipher_only=False,
+    decipher_only=False,
+)
 
 
 class Authority:
@@ -32,8 +43,9 @@ class Authority:
         self._name = _name(name)
         signer = parent or self
         certificate = (
-            _begin(self._name, signer._name, self._key.public_key())
+            _begin(self._name, signer, self._key.public_key())
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+            .add_extension(CA_USAGE, critical=True)
             .sign(signer._key, hashes.SHA256())
         )
         self.ca = str(directory / "ca.pem")
@@ -69,7 +81,7 @@ class Authority:
     ) -> TlsFiles:
         """Write `file`.pem and `file`.key, with the common name `name` and only these `hosts`."""
         key = ec.generate_private_key(ec.SECP256R1())
-        builder = _begin(_name(name), self._name, key.public_key(), days).add_extension(
+        builder = _begin(_name(name), self, key.public_key(), days).add_extension(
             x509.ExtendedKeyUsage(usages), critical=False
         )
         if hosts:
@@ -94,17 +106,21 @@ class Authority:
 
 
 def _begin(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: int = 90
+    subject: x509.Name, issuer: Authority, key: ec.EllipticCurvePublicKey, days: int = 90
 ) -> x509.CertificateBuilder:
     now = datetime.datetime.now(datetime.UTC)
+    # From Python 3.13, `ssl.create_default_context` requires key identifiers and `CA_USAGE`.
+    issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer._key.public_key())
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
-        .issuer_name(issuer)
+        .issuer_name(issuer._name)
         .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - (1 + abs(days)) * DAY)
         .not_valid_after(now + days * DAY)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+        .add_extension(issuer_key, critical=False)
     )
 
 
