@@ -87,6 +87,7 @@ class MachineStatus:
         oldest_transaction_since: int | None = None,
         counted_leases: int = 0,
     ) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
         self.applied_index = applied_index
         self.applied_term = applied_term
         self.log_time = log_time

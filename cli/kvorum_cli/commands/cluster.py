@@ -302,7 +302,7 @@ async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) ->
 
 
 def _print_compacted(oldest: dict[int, int]) -> None:
-    """Print the `oldest` remaining revision of each compacted group."""
+    """Print a summary. `oldest` has the oldest remaining revision of each compacted group."""
     if settings().json:
         write_json({"oldest_revisions": oldest})
     elif not oldest:

@@ -216,10 +216,9 @@ class ReplicaManager:
         Return the resulting network and log I/O, which the caller must perform. Messages that
         depend on a log write are withheld until an ``Appended`` event reports it as durable.
 
-        `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` and
-        `waited` are used only for metrics: `moment` is the same time in fractional seconds, and
-        `waited` is the number of seconds for which the first event was queued. `wall_us` is the
-        Unix time in microseconds, which is only stored as the time of new revisions.
+        `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` is
+        the same time in fractional seconds, and `waited` is the number of seconds for which the
+        first event was queued. `wall_us` is the Unix time in microseconds (see ``Outbox.wall_us``).
 
         Each call has these steps:
 

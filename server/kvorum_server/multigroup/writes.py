@@ -26,6 +26,7 @@ class PendingWrite:
     def __init__(
         self, number: int, held: list[SendAfterSync], then: list[Callable[[], None]]
     ) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
         self.number = number
         self.held = held
         self.then = then

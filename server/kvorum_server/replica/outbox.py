@@ -73,6 +73,7 @@ class SendAfterSync:
         last: tuple[int, int],
         messages: list[tuple[ReplicaId, ConsensusMessage]],
     ) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
         self.group = group
         self.replica = replica
         self.term = term
@@ -115,8 +116,8 @@ class Outbox:
         name_of: Callable[[int], str] = str,
     ) -> None:
         self.wall_us = wall_us
-        """The Unix time in microseconds, or 0. It dates revisions, and must not decide anything,
-        because the system clock can jump.
+        """The Unix time in microseconds, or 0. It dates revisions and is reported to clients. The
+        node's timeouts must not depend on it, because the system clock can jump.
         """
         self.name_of = name_of
         """Returns the name of the user with a given number."""

@@ -126,6 +126,7 @@ class EntriesAppended:
     entries: tuple[Entry, ...]
 
     def __init__(self, group: GroupId, replica: ReplicaId, entries: tuple[Entry, ...]) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
         self.group = group
         self.replica = replica
         self.entries = entries
@@ -138,6 +139,7 @@ class HardStateChanged:
     hard_state: HardState
 
     def __init__(self, group: GroupId, replica: ReplicaId, hard_state: HardState) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
         self.group = group
         self.replica = replica
         self.hard_state = hard_state

@@ -196,6 +196,7 @@ class MetaRow:
         compacted_revision: int = 0,
         format: int = 1,
     ) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
         self.index = index
         self.term = term
         self.stamp = stamp

@@ -163,8 +163,8 @@ def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> in
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)
     """
-    # The maximum of both would put a recently restored group ahead of the clock. A later restore
-    # that starts at the current time could then reuse its revisions.
+    # `max(now, held + bump)` would put a recently restored group ahead of the clock. A later
+    # restore that starts at the current time could then reuse its revisions.
     return now if now > held else held + bump
 
 
