@@ -216,9 +216,9 @@ class Config:
     )
     transaction_operations_max: int = _option(
         128,
-        "Maximum length of each list of a txn: compares, success and failure operations. A nested "
-        "txn may use what the longest list of its parent leaves. All lists together may hold eight "
-        "times this number.",
+        "Maximum length of each list of a txn: compares, success and failure operations. For a "
+        "nested txn, subtract the length of the longest list of each enclosing txn. All lists "
+        "together may hold eight times this number.",
         1,
     )
     transaction_depth_max: int = _option(32, "Maximum nesting depth of a txn.", 1)
@@ -261,7 +261,7 @@ class Config:
     )
     user_connections_max: int = _option(
         0,
-        "Maximum client streams, and separately gRPC Scan calls, of one user on one node; 0 = only "
+        "Like client_connections_max, but for one user on one node; 0 = only "
         "client_connections_max applies.",
         0,
     )
@@ -348,7 +348,10 @@ class Config:
         60_000, "Maximum commit timeout that a transaction may request.", 1
     )
     transaction_patience_ms: int = _option(
-        500, "Age of a lock at which its partition queries the outcome of the transaction.", 1
+        500,
+        "Time for which a committing transaction may lock keys before their partition tries to "
+        "determine the outcome without the client.",
+        1,
     )
     transaction_outcome_retention_ms: int = _option(
         600_000, "Log time for which the outcome of a transaction can be queried.", 1
@@ -463,8 +466,9 @@ class Config:
     )
     undo_age_ms: int = _option(
         7 * 86_400_000,
-        "Age up to which revisions are kept for undo, within undo_bytes_max. An explicit "
-        "history_age_ms replaces the default, and an explicit history_revisions_max makes it 0.",
+        "Age up to which revisions are kept for undo, within undo_bytes_max. If you set a nonzero "
+        "history_revisions_max, the default is 0. Otherwise, if you set a nonzero history_age_ms, "
+        "the default is that age.",
         0,
     )
     undo_bytes_max: int = _option(

@@ -16,9 +16,8 @@ Urgent requests (lease renewals) are admitted up to twice the limit, so that a f
 other clients lose their locks.
 
 The total size is an estimate. Each connection has a byte count, which grows by the size of each new
-request and shrinks by the average size with each reply. For example, if one of 10 requests is
-answered, the count drops by a tenth. It returns to zero with the last reply, so errors do not
-accumulate.
+request and shrinks by the average size with each reply. The count returns to zero with the last
+reply, so errors do not accumulate.
 
 This module has no I/O and no clock. Shares are per connection, not per user. Cheap and expensive
 requests count the same; ``replica/reads.py`` and ``replica/batching.py`` limit how much work a node
@@ -30,7 +29,7 @@ from typing import TypeAlias
 from kvorum_server.replica.batching import retry_after_ms
 
 Connection: TypeAlias = int | str
-"""An integer for a stream of kvorum's own protocol, or a string for a gRPC connection."""
+"""An integer for a stream of kvorum's own protocol, or a string for a gRPC or HTTP connection."""
 
 
 class InFlight:

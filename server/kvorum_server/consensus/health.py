@@ -36,7 +36,7 @@ class ReplicaHealth:
         return has_quorum(self._core.log.configuration, self._active())
 
     def responsive_replicas(self) -> frozenset[ReplicaId]:
-        """Return the result of ``_active`` without the followers that have not responded yet."""
+        """Return this leader and the followers that have actually responded to it recently."""
         return frozenset(
             replica
             for replica in self._active()

@@ -65,9 +65,7 @@ class Routes(Protocol):
 
     def serve_http(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
-    ) -> None:
-        """Serve an HTTP/1.1 connection."""
-        ...
+    ) -> None: ...
 
     def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
