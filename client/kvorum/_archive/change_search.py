@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -33,6 +33,7 @@ class ChangeSearch:
     """Finds the changes of the keys that `matches` accepts.
 
     The times `since_us` and `until_us` only select segments, so the caller must filter the changes.
+    A damaged segment causes a warning, or raises `Damaged` if its number is in `required`.
     """
 
     def __init__(
@@ -41,12 +42,14 @@ class ChangeSearch:
         matches: Callable[[bytes], bool],
         since_us: int | None,
         until_us: int | None,
+        required: Container[int] = (),
     ) -> None:
         self._index = index
         self._archive = index.archive
         self._matches = matches
         self._since_us = since_us
         self._until_us = until_us
+        self._required = required
         self._names = _UserNames(index.archive)
         self._pending: dict[int, deque[HistoryEvent]] = defaultdict(deque)
         """By partition, the changes that were found but not yielded yet, newest first."""
@@ -58,15 +61,20 @@ class ChangeSearch:
         # at the end of a run have no readable `run_start`, and count as a part of that run.
         while last := self._archive.first_readable(reversed(numbers)):
             start = bisect_left(numbers, last.header.run_start)
-            selected = self._select(numbers[start:])
-            for offset in range(0, len(selected), BATCH_SEGMENTS):
-                batch = Batch()
-                batch_numbers = selected[offset : offset + BATCH_SEGMENTS]
-                for read in list(self._archive.read_ahead(batch_numbers)):
-                    self._add(read, batch)
-                yield batch
+            yield from self._read(self._select(numbers[start:]))
             yield Batch(self._pop_after(-1))  # all remaining changes of the run
             numbers = numbers[:start]
+        # No segment of the remaining runs is readable, so these reads only report the damage.
+        yield from self._read(numbers[::-1])
+
+    def _read(self, selected: Sequence[int]) -> Iterator[Batch]:
+        for offset in range(0, len(selected), BATCH_SEGMENTS):
+            batch = Batch()
+            batch_numbers = selected[offset : offset + BATCH_SEGMENTS]
+            reads = list(self._archive.read_ahead(batch_numbers))
+            for number, read in zip(batch_numbers, reads, strict=True):
+                self._add(number, read, batch)
+            yield batch
 
     def _select(self, run: Sequence[int]) -> range:
         """Return the segments of `run` that may have changes of the period, newest first."""
@@ -86,7 +94,7 @@ class ChangeSearch:
             last = reached.number if reached else last
         return range(last, first - 1, -1)
 
-    def _add(self, read: Future[ArchiveSegment], batch: Batch) -> None:
+    def _add(self, number: int, read: Future[ArchiveSegment], batch: Batch) -> None:
         try:
             segment = read.result()
             found: GroupChanges = []
@@ -96,6 +104,8 @@ class ChangeSearch:
                         # A reference to a change would keep its whole page in memory.
                         found.append((group, _copy(change)))
         except Damaged as damage:
+            if number in self._required:
+                raise
             batch.warnings.append(f"changes may be missing from the list: {damage}")
             return
         header = segment.header

@@ -82,9 +82,11 @@ def _changes_at(
     def matches(key: bytes) -> bool:
         return key.startswith(namespace + selection.stem) and key[len(namespace) :] in selection
 
-    index, _ = locate(location, time_us)
+    index, target = locate(location, time_us)
+    # After a temporary read error, the restore would apply changes that this search has skipped.
+    required = range(target.base.first_segment, target.number + 1)
     changes = []
-    for batch in ChangeSearch(index, matches, time_us, time_us).batches():
+    for batch in ChangeSearch(index, matches, time_us, time_us, required).batches():
         changes += [change for _, change in batch.changes if change.time_us == time_us]
     return changes
 

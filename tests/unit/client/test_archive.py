@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from kvorum._archive.change_feed import Cut
+from kvorum._archive.change_search import ChangeSearch
 from kvorum._archive.changes import SelectedChanges
 from kvorum._archive.clocks import was_clock_set
 from kvorum._archive.errors import ArchiveError, InvalidArchive
@@ -18,6 +19,8 @@ from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import Damaged, DirectoryStore
 from kvorum._archive.tail import NewBase, Tail, append
 from kvorum._archive.upkeep import DAY_US, inherited_keep_us
+from kvorum._undo.selection import RevertSelection
+from kvorum._undo.sources import _changes_at
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
@@ -84,6 +87,21 @@ def test_temporary_read_errors_select_no_other_segment(tmp_path, failures):
             archive = Archive(WeakDisk(tmp_path, range(first, first + failures)), cluster)
             with suppress(Damaged):
                 assert Index(archive).at((10 * number - 5) * SECOND).number == number
+
+
+def test_history_warns_if_all_segments_of_the_first_run_are_damaged(tmp_path):
+    archive = archive_of(tmp_path, [(t, t) for t in (1000, 500)])
+    (tmp_path / archive.cluster / segment_name(1)).write_bytes(b"")
+    batches = ChangeSearch(Index(archive), lambda _: True, None, None).batches()
+    assert any(segment_name(1) in warning for batch in batches for warning in batch.warnings)
+
+
+def test_search_for_the_change_to_undo_skips_only_damage_after_its_time(tmp_path):
+    location = archive_of(tmp_path, [(10, 10), (20, 20)]).location  # segment 2 lacks its change
+    selection = RevertSelection("k", None, everything=False, match=None, exclude=None, only=None)
+    assert _changes_at(location, 10 * SECOND, selection, b"") == []
+    with pytest.raises(Damaged, match="lacks revisions"):
+        _changes_at(location, 15 * SECOND, selection, b"")
 
 
 @pytest.mark.parametrize("error", [-900, 900])
