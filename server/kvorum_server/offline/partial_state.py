@@ -64,8 +64,10 @@ class PartialState:
         self._describe_holes()
         yield from self._meta_rows()
         yield from self._key_rows()
-        yield from self._ttl_rows()
-        for table in (Table.SESSION, Table.LEASE, Table.PREPARED, Table.DECIDED):
+        used = self._used_leases()
+        yield from self._lease_rows(used)
+        yield from self._ttl_rows(used)
+        for table in (Table.SESSION, Table.PREPARED, Table.DECIDED):
             yield from self._scan(table)
         for key, row in self._scan(Table.PHASE):
             if self._has(Table.PREPARED, key[PREFIX_BYTES:]):
@@ -132,13 +134,23 @@ class PartialState:
             return value_row_key(self._space, mod_revision(version), key[PREFIX_BYTES:])
         return large_key(self._space, key) if len(version) == SUMMARY_BYTES else b""
 
-    def _ttl_rows(self) -> Iterator[Row]:
-        # A lease in the TTL table must have exactly one key, so omit the leases whose key was lost.
+    def _used_leases(self) -> set[int]:
+        """Return the leases that still have a key. A private or ending lease must have one."""
         used = set()
         for key, version in self._scan(Table.CURRENT):
             value_key = self._value_key(key, version)
             if not value_key or self._engine.get(value_key):
                 used.add(lease_of(version))
+        return used
+
+    def _lease_rows(self, used: set[int]) -> Iterator[Row]:
+        for key, row in self._scan(Table.LEASE):
+            (identity,) = LEASE_ID.unpack_from(key, PREFIX_BYTES)
+            lease = lease_in(row, keys=0, is_indexed=False)
+            if identity in used or not (lease.is_private or lease.is_ending):
+                yield key, row
+
+    def _ttl_rows(self, used: set[int]) -> Iterator[Row]:
         index = TtlIndex(self._space, Overlay(self._engine))
         counts: Counter[int] = Counter()
         for key, row in self._scan(Table.TTL):
