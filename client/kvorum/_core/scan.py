@@ -30,7 +30,7 @@ class Paged(AsyncIterator[T]):
     """
 
     def __init__(self, pages: AsyncIterator[Iterable[T]]) -> None:
-        self.pages = pages  # the blocking client reads this to fetch many items at a time
+        self.pages = pages
         self._items = _each(pages)
 
     def __aiter__(self) -> AsyncIterator[T]:

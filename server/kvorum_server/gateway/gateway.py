@@ -178,7 +178,7 @@ class Gateway:
 
     def backend(self, caller: RemoteCaller) -> Backend:
         """Return the backend for the calls of an authorized client."""
-        # The origin (the caller's address) takes space in every log entry, but only audit logs use
+        # The origin (see `origin.py`) takes space in every log entry, but only audit logs use
         # it. The node that serves the request may have an audit log even if this node has none, so
         # the origin is always sent if TLS is on. Without TLS, that node could not trust the origin.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)

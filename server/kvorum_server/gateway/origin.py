@@ -1,8 +1,9 @@
 """The address of the remote client on whose behalf the current task sends requests.
 
 A node forwards the requests of all clients that are logged in as the same user over shared
-connections. Each forwarded request therefore includes the address of the original client. The node
-that serves the request writes that address to its audit log.
+connections. A forwarded request can therefore include an *origin*: the address of the original
+client, and the user name in its certificate, if any. The node that serves the request writes the
+origin to its audit log.
 """
 
 import contextlib
@@ -32,7 +33,7 @@ def parse_origin(origin: str) -> tuple[str, str]:
 def on_behalf_of(origin: str) -> Iterator[None]:
     """Tag the requests sent in this block with `origin`.
 
-    Tasks that are started in the block inherit the address.
+    Tasks that are started in the block inherit the origin.
     """
     token = ORIGIN.set(origin)
     try:
