@@ -135,8 +135,8 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
 def remove(name: str, keep_keys: bool) -> None:
     """Remove a user, and delete its expiring keys.
 
-    These are the keys that the user wrote with a TTL or a lease, including its locks. Rejected if
-    no user with the capability 'users' would remain.
+    These are the keys that the user wrote with a TTL or a lease, including its locks. While auth
+    is enabled, the last user with the capability 'users' cannot be removed.
     """
     count = call(lambda client: client.remove_user(name, keep_keys=keep_keys), name)
     _print_result(f"user {name} removed", {"removed": name, "expiring_keys": count})

@@ -196,7 +196,7 @@ class JsonGateway:
             caller = dataclasses.replace(caller, requires_leader=True)
         if error := self._guard.authorize(name, caller):
             raise EtcdError(failure_of_rejection(error, caller))
-        connection.served(name)  # cancels the connection's timeout
+        connection.served(name)  # cancels the timeout for the first request
         return caller
 
     def _admit(

@@ -258,7 +258,7 @@ class HttpServer:
                 {UNAUTHENTICATED: 401, UNAVAILABLE: 503}.get(error.code, 403), error.message
             )
         if connection is not None:
-            connection.served(path)  # cancels the connection's timeout
+            connection.served(path)  # cancels the timeout for the first request
 
     def _probes(self) -> list[web.RouteDef]:
         return [

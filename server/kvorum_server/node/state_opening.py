@@ -124,7 +124,7 @@ def open_directory(
 def _open_with_reserve(
     config: Config, opened: OpenLog, found: DamageFound
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the state. If the disk is full, delete the log's spare segment and retry."""
+    """Open the state. If the disk is full, delete one of the log's spare segments and retry."""
     try:
         return open_state(config, opened.recovered, found)
     except DiskTooFull:

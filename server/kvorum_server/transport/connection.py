@@ -118,7 +118,7 @@ class Connection:
         _drop(self._unauthenticated.buffer(self._entry, size))
 
     def served(self, method: str) -> None:
-        """Record an accepted call of `method`, and cancel the timeout. Idempotent.
+        """Record an accepted call of `method`, and cancel the timeout of `allow`. Idempotent.
 
         Unless `method` is public, also try to mark the connection as authenticated, which protects
         the connection from eviction (see ``unauthenticated.py``).

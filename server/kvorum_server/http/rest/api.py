@@ -142,7 +142,7 @@ class RestApi:
                 raise kind(str(rejection)) from None
         if error := self._guard.authorize(path, caller):
             raise from_wire(error)
-        connection.served(path)  # cancels the connection's timeout
+        connection.served(path)  # cancels the timeout for the first request
         return caller
 
 
