@@ -438,8 +438,8 @@ class Config:
     node_absence_ms_max: int = _option(
         600_000,
         "In a cluster with several partitions: time after which the replicas of an unreachable "
-        "node move to other nodes, if there are enough. The node receives replicas again when it "
-        "returns; 0 = never.",
+        "node move to other nodes, if there are enough; 0 = never. The node receives replicas "
+        "again when it returns.",
         0,
     )
     preferred_leader_wait_ms: int = _option(

@@ -54,8 +54,8 @@ def history(
     escaped as in 'kvorum scan'. If you give KEY without --long and redirect the output, a line has
     only the revision, put or delete, and the value.
 
-    With --prefix, --fold combines each bulk change into one line. A bulk change is a transaction, a
-    range delete, or a quick series of writes by one author.
+    With --prefix, --fold combines each bulk change into one line. A bulk change affects ten or more
+    keys, and is a transaction, a range delete, or a quick series of writes by one author.
 
     Deleted keys are included. Compaction discards old changes, but an ARCHIVE of
     'backup follow' keeps them.

@@ -4,10 +4,11 @@ The leader deletes overdue keys in the order of their deadlines, which takes min
 are overdue. A request does not wait for that:
 
 * Before a command runs, its overdue keys are deleted in a revision of their own.
-* A query cannot write. It is rejected with BUSY, and the leader proposes the keys' expiry.
+* A query cannot write. It waits while the leader proposes the expiry of its keys, and the client
+  gets BUSY only if that takes too long (see ``replica/reads.py``).
 
-A locked key stays until it is unlocked. Stale reads, and reads while the disk is full, are not
-rejected and may return an overdue key.
+A locked key stays until it is unlocked. Stale reads, and reads while the disk is full, do not
+wait and may return an overdue key.
 
 Requests for ranges do not expire keys, because the work would be unbounded. Granted leases are
 exempt too: only the leader knows whether a sweep has postponed their expiry.
