@@ -25,7 +25,7 @@ def decorate_async(lock: AbstractAsyncContextManager[object], function: F) -> F:
     return cast("F", call)
 
 
-# The blocking locks and elections use this function as their `__call__` method.
+# `BlockingLock` and `BlockingLeadership` use this function as their `__call__` method.
 def decorate_blocking(self: AbstractContextManager[object], function: F) -> F:
     """Decorate a plain function, so that each call holds the lock."""
     _check_function(function, is_async=False)
