@@ -25,9 +25,7 @@ class Role(enum.Enum):
 class Randomness(Protocol):
     """The source of election timeouts, such as a ``random.Random``."""
 
-    def randrange(self, start: int, stop: int, /) -> int:
-        """Return an integer in [start, stop)."""
-        ...
+    def randrange(self, start: int, stop: int, /) -> int: ...
 
 
 @dataclass(slots=True)

@@ -202,7 +202,6 @@ class KvMachine:
         """Empty unless a transaction holds locks in this partition."""
         self._sweep = sweep = Sweep(self._versions, self._leases, locks, overlay, config)
         self.unfinished: Sequence[Submission] = sweep.pending
-        """The deletes that the last entry has left for ``continue_entry`` (see ``sweep``)."""
         self._operations = Operations(self._versions, self._leases, history, overlay, locks, sweep)
         self._transactions = transactions = Transactions(
             group, space, overlay, self._versions, self._operations, self._leases, locks, config
@@ -600,7 +599,7 @@ class KvMachine:
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
         """Raise the revision to at least ``command.revision``, so that fencing tokens exceed those
-        of the cluster that the data came from. The skipped revisions count as compacted.
+        of the cluster that the data came from. This also compacts the whole history.
         """
         versions = self._versions
         versions.revision = max(versions.revision, command.revision)

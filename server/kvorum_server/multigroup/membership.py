@@ -75,9 +75,7 @@ ONLY_PARTITION: GroupId = 1
 class SecretSource(Protocol):
     """A ``random.SystemRandom`` in production, or a seeded ``random.Random`` in the simulator."""
 
-    def randbytes(self, count: int, /) -> bytes:
-        """Return `count` unpredictable bytes."""
-        ...
+    def randbytes(self, count: int, /) -> bytes: ...
 
 
 class MembershipManager:

@@ -184,7 +184,6 @@ class CatalogMachine:
         return ()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return the error with which to reject `submission` before it is appended, or None."""
         if submission.ByteSize() > self.config.request_bytes_max:
             limit = self.config.request_bytes_max
             return Error(
@@ -319,7 +318,6 @@ class CatalogMachine:
     # --- Apply ---
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Apply the next log entry, and return one encoded Result for each command in it."""
         assert entry.index == self._meta.index + 1, "entries must be applied in order, exactly once"
         assert entry.stamp >= self._meta.stamp, "log time must not decrease"
         results: list[bytes] = []
