@@ -1,9 +1,9 @@
 """The exceptions of this library; docs/reference/errors.md explains how to handle them.
 
 `UnknownOutcome` means that a write may or may not have been applied. Any other error means that the
-request changed nothing. That does not apply to `put_many`, `delete_range` and a large `revert`,
-which consist of independent writes: if one is rejected, others may have succeeded. Likewise,
-`compact` with `reclaim` can fail after it has discarded the history.
+request changed nothing. That does not apply to `put_many`, `delete_range`, `Queue.clear`,
+`Queue.retry` and a large `revert`, which consist of independent writes: if one fails, others may
+have succeeded. Likewise, `compact` with `reclaim` can fail after it has discarded the history.
 
 Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE, WINDOW_EXCEEDED) and
 leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the caller only as

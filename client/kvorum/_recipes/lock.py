@@ -161,9 +161,10 @@ class Lock:
     def owned(self) -> bool:
         """Whether the calling thread or task has acquired this object, and still holds it.
 
-        If `owned` is false after a loss, the caller need not release the lock. Do not rely on that
-        if other threads or tasks also release this object, because their releases can be attributed
-        to the wrong acquisition.
+        A caller that has lost the lock must normally release it before acquiring it again. Outside
+        a `with` block, reading `owned` after the loss makes that release unnecessary. Do not rely
+        on this if one thread or task releases the lock for another, because such a release can be
+        attributed to the wrong acquisition.
         """
         caller = Owner.of_caller()
         hold = own_hold(self._related(caller), caller)
