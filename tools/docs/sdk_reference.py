@@ -105,6 +105,16 @@ def _members(owner: Definition) -> dict[str, Definition]:
     return members
 
 
+def _listed_members(owner: Definition) -> list[Definition]:
+    """Return the members of a class, except those that are listed under an exported base class."""
+    bases = owner.node.bases if isinstance(owner.node, ast.ClassDef) else []
+    inherited: list[Definition] = []
+    for base in bases:
+        if parent := _exports("kvorum").get(ast.unparse(base)):
+            inherited += _members(parent).values()
+    return [member for member in _members(owner).values() if member not in inherited]
+
+
 def _signature(node: ast.stmt) -> str:
     if not isinstance(node, FUNCTIONS):
         return ast.unparse(node)
@@ -185,7 +195,7 @@ def _entries() -> Iterator[tuple[Definition, str, list[str]]]:
         if name in twins:
             continue
         blocks = list(_entry(name, definition))
-        for member in () if name in ("Client", "AsyncClient") else _members(definition).values():
+        for member in () if name in ("Client", "AsyncClient") else _listed_members(definition):
             if member.docstring and not member.name.startswith("_"):
                 blocks += _entry(f"{name}.{member.name}", member, "###")
         if (twin := f"Blocking{name}") in twins:
