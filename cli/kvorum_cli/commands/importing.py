@@ -291,7 +291,7 @@ def _import(spool: Spool) -> None:
         if writer.written:
             writer.hint.show()
         stop = error if isinstance(error, Stop) else Stop(Exit.INTERRUPTED, "interrupted")
-        # The exit code UNAVAILABLE guarantees that nothing was applied, so a partial import must
+        # The exit code UNAVAILABLE suggests that nothing was applied, so a partial import must
         # not use it.
         is_partial = writer.written > 0 and stop.code == Exit.UNAVAILABLE
         raise Stop(

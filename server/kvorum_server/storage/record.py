@@ -117,7 +117,7 @@ class ReplicaCreated:
     configuration: Configuration
 
 
-@dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
+@dataclass(slots=True)  # not frozen, because every write creates one
 class EntriesAppended:
     """Consecutive entries, which replace all entries of the replica from their first index on."""
 
@@ -132,7 +132,7 @@ class EntriesAppended:
         self.entries = entries
 
 
-@dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
+@dataclass(slots=True)  # not frozen, because every write creates one
 class HardStateChanged:
     group: GroupId
     replica: ReplicaId

@@ -8,8 +8,6 @@ The key of a row has three parts:
 
 A user key in the third part is *escaped*: each zero byte becomes ``00 FF``, and ``00 01``
 terminates the key.
-
-This module also defines ``MetaRow``, the row that records how far a replica has applied its log.
 """
 
 import enum
@@ -171,7 +169,7 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
     return start, prefix + escape(range_end)
 
 
-@dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
+@dataclass(slots=True)  # not frozen, because every write creates one
 class MetaRow:
     """The index, term and log time of the last applied entry, and the current and compacted
     revisions (0 in the catalog). It is written atomically with each entry's changes.

@@ -11,7 +11,8 @@ A locked key stays until it is unlocked. Stale reads, and reads while the disk i
 wait and may return an overdue key.
 
 Requests for ranges do not expire keys, because the work would be unbounded. Granted leases are
-exempt too: only the leader knows whether a sweep has postponed their expiry.
+exempt too. If a sweep delays a grant, the leader postpones the expiry of that lease, and the other
+replicas do not know the new deadline (see ``LeaseTable.create``).
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Query, Submission
