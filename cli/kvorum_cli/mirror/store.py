@@ -73,9 +73,7 @@ class Store(Protocol):
         """Contact the cluster, and set ``cluster_id`` and ``partitions``."""
         ...
 
-    async def close(self) -> None:
-        """Close all connections."""
-        ...
+    async def close(self) -> None: ...
 
     async def revisions(self, prefix: bytes) -> Revisions:
         """Return the current revision of each partition that can hold keys with `prefix`."""

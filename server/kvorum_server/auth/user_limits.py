@@ -1,5 +1,5 @@
-"""Per-user limits on connections, sessions, leases and watches, and extra capacity for
-administrators: the users with the capability ``users`` or ``members``.
+"""Per-user limits on connections, sessions and watches, and extra capacity for administrators: the
+users with the capability ``users`` or ``members``.
 """
 
 from typing import Final, Literal
