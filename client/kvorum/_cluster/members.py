@@ -1,6 +1,7 @@
 """The methods of `AsyncClient` for the cluster's members, limits, feature level and leaders.
 
-Calls that change the membership are idempotent, so they can be retried after `UnknownOutcome`.
+Calls that change the membership are sent as idempotent commands. However, if `remove_member` has
+cancelled a replacement with the member's name, a retry removes the member itself.
 """
 
 import asyncio

@@ -306,7 +306,7 @@ async def _compare(
 ) -> Difference | None:
     """Return the row for a key that exists in both states, or None if it is unchanged."""
     differs = old.value != new.value or bool(old.lease) != bool(new.lease)
-    # A later deadline is not a difference, because every refresh of a session sets one.
+    # A later deadline is not a difference, because applications routinely extend a key's TTL.
     if ttls and not differs:
         differs = await ttls.is_shortened(old, new)
     if not differs:

@@ -3,7 +3,8 @@
 ``roster.py``, ``archive_reports.py`` and ``auth/accounts.py`` implement most changes. This module
 validates and applies commands, stores the result and serves queries.
 
-All commands are idempotent, so the catalog has no sessions and rejects commands that use one.
+The catalog has no sessions and rejects commands that use one, so its commands should be idempotent.
+``remove_member`` is not if a member and its replacement have the same name; see ``Roster.remove``.
 """
 
 import math
