@@ -1,7 +1,6 @@
 """The methods of `AsyncClient` for the cluster's members, limits, feature level and leaders.
 
-Calls that change the membership are sent as idempotent commands. However, if `remove_member` has
-cancelled a replacement with the member's name, a retry removes the member itself.
+The catalog has no sessions, so the client may resend only idempotent commands.
 """
 
 import asyncio
@@ -159,11 +158,13 @@ class MemberMethods(KeyValue):
 
         Args:
             name: The name of the node.
-            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+            timeout: The deadline for each request, in seconds.
 
         Raises:
             InvalidRequest: The member does not exist or is still needed, for example because the
                 other members cannot hold all replicas.
+            UnknownOutcome: The response was lost. Check `membership` before you retry a
+                cancellation, because a second one removes the member.
 
         Example::
 
@@ -172,8 +173,12 @@ class MemberMethods(KeyValue):
             assert (await kv.membership()).expected == ()
         """
         submission = Submission()
-        submission.remove_member.name = as_text(name, NAME)
-        await _change(self._caller, submission, timeout)
+        submission.remove_member.name = name = as_text(name, NAME)
+        membership = await _query_members(self._caller, MEMBERSHIP, timeout)
+        # A second copy of a cancellation would remove a member with the same name.
+        cancels = any(node.name == name for node in membership.expected)
+        is_member = any(member.name == name for member in membership.members)
+        await _change(self._caller, submission, timeout, may_resend=not (cancels and is_member))
 
     async def drain_member(
         self, name: str, *, undo: bool = False, timeout: Duration | None = None
@@ -396,9 +401,13 @@ async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: Durati
     return await caller.query(route, query, decoder, timeout)
 
 
-async def _change(caller: Caller, submission: Submission, timeout: Duration | None) -> None:
+async def _change(
+    caller: Caller, submission: Submission, timeout: Duration | None, *, may_resend: bool = True
+) -> None:
     _, timeout = await caller.connect("members", timeout)
     batch = CommandBatch(submissions=[submission])
     route = caller.dispatcher.route(CATALOG_GROUP)
     done = replace(DONE, request=submission.WhichOneof("command") or "")
-    await caller.finish(caller.start_idempotent(route, batch, done, timeout))
+    call, future = caller.start_idempotent(route, batch, done, timeout)
+    call.repeatable = may_resend
+    await caller.finish((call, future))
