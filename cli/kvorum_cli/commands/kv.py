@@ -187,10 +187,10 @@ def delete(
 ) -> None:
     """Delete KEY, or a range of keys.
 
-    Up to 100,000 keys in one partition, or 1,000 in several, are deleted atomically. A larger range
-    is deleted in batches, as is a range in several partitions whose atomic delete fails; after an
-    error, run the command again. With --holding, the delete is atomic or fails. The command that
-    restores the range is printed on standard error.
+    Up to 100,000 keys are deleted atomically, or 1,000 in several partitions or on a full disk. A
+    larger range is deleted in batches, as is a range in several partitions whose atomic delete
+    fails; after an error, run the command again. With --holding, the delete is atomic or fails. The
+    command that restores the range is printed on standard error.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")

@@ -203,7 +203,7 @@ class WriteMethods(ClientBase):
             prefix: Select the keys with this prefix, instead of `start` and `end`.
             previous: Include the deleted items in the result.
             atomic: Delete the whole range in one revision, or fail. The limit is 100,000 keys, or
-                with `previous` the server's `range_keys_max` (1,000 by default).
+                the server's `range_keys_max` (1,000 by default) with `previous` or on a full disk.
             everything: Confirm that all keys should be deleted. Without it, arguments that select
                 all keys, such as `prefix=""` or no bounds at all, cause a warning.
             timeout: The deadline for each step, in seconds.
