@@ -221,7 +221,9 @@ class Config:
         "together may hold eight times this number.",
         1,
     )
-    transaction_depth_max: int = _option(32, "Maximum nesting depth of a txn.", 1)
+    transaction_depth_max: int = _option(
+        32, "Maximum nesting depth of a txn. Values above 32 do not raise the limit of the SDK.", 1
+    )
     range_keys_max: int = _option(
         1000,
         "Maximum keys of a range delete that returns previous values, or of a transaction's scans. "
