@@ -15,7 +15,7 @@ Other clients can make a commit fail in two ways:
 import asyncio
 import weakref
 from _thread import RLock  # gevent replaces `threading.RLock`
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from operator import index
 from types import TracebackType
@@ -338,9 +338,13 @@ class Transaction:
         query.range.reverse = reverse
         query.range.limit = min(limit, PAGE_ITEMS) or PAGE_ITEMS
 
-        def checked(item: Item) -> Item:
+        def checked(page: Iterable[Item]) -> Iterator[Item]:
+            # Check when the application consumes the page. After an interrupt of a blocking
+            # client, a page that is never used can still arrive after the transaction's end.
             self._warn_of_late_scan()
-            return item
+            for item in page:
+                yield item
+                self._warn_of_late_scan()
 
         async def pages() -> AsyncIterator[Iterable[Item]]:
             table = await self._caller.table("scan", self._timeout)
@@ -348,8 +352,7 @@ class Transaction:
             scanned = Scanned(key, range_end, groups, reverse=reverse)
             found = _scan.items(self._read_page, groups, query, 0)
             async for page in self._parts.scan(found.pages, scanned, table, limit):
-                yield map(checked, page)
-            self._warn_of_late_scan()
+                yield checked(page)
 
         return _scan.Paged(pages())
 
