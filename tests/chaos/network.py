@@ -8,6 +8,7 @@ leftovers of dead runs, including processes in their namespaces.
 
 import contextlib
 import ctypes
+import fcntl
 import json
 import os
 import re
@@ -22,6 +23,7 @@ from tests.chaos.topology import NAME_PREFIX, NetworkFaults, Topology
 from tests.kit.cluster import Location
 
 NAMESPACES = Path("/run/netns")
+SWEEP_LOCK = Path(f"/run/{NAME_PREFIX}.lock")
 TUN_DEVICE = Path("/dev/net/tun")
 CLONE_NEWNET = 0x40000000
 COMMAND_SECONDS_MAX = 20.0
@@ -177,18 +179,24 @@ def enter(namespace: str) -> None:
 # --- Leftovers of dead runs ---
 
 
-def sweep() -> list[str]:
-    """Remove the namespaces and mounts of dead runs, and return their names."""
-    namespaces = sorted(NAMESPACES.iterdir()) if NAMESPACES.exists() else []
-    left = [path.name for path in namespaces if is_abandoned(path.name)]
-    for namespace in left:
-        remove_namespace(namespace)
-    for mount in Path("/proc/mounts").read_text().splitlines():
-        source, target, *_ = mount.split()
-        if is_abandoned(source):
-            command(["umount", "--lazy", target])
-            left.append(source)
-    return left
+def sweep() -> None:
+    """Remove the namespaces and mounts of dead runs."""
+    with SWEEP_LOCK.open("w") as lock:
+        # Concurrent runs would find the same leftovers, and the second removal would fail.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for path in sorted(NAMESPACES.glob("*")):
+            # A run can remove its own namespace and exit after the listing.
+            if is_abandoned(path.name) and path.exists():
+                remove_namespace(path.name)
+        for source, target in mounts():
+            if is_abandoned(source) and (source, target) in mounts():
+                command(["umount", "--lazy", target])
+
+
+def mounts() -> list[tuple[str, str]]:
+    """Return the source and the target of each mount."""
+    lines = Path("/proc/mounts").read_text().splitlines()
+    return [(source, target) for source, target, *_ in map(str.split, lines)]
 
 
 def is_abandoned(name: str) -> bool:

@@ -4,6 +4,7 @@ import random
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -198,7 +199,7 @@ def test_cuts_and_delays_affect_packets_until_removed(hosts: Network) -> None:
     assert reach(hosts, "n1", "n2") is not None
 
 
-def test_sweep_removes_the_namespaces_of_a_killed_run() -> None:
+def test_concurrent_sweeps_remove_the_namespaces_of_a_killed_run() -> None:
     need_namespaces()
     program = (
         "from tests.chaos.network import network\n"
@@ -216,5 +217,7 @@ def test_sweep_removes_the_namespaces_of_a_killed_run() -> None:
     assert len(namespaces) == 3
     run.kill()
     run.communicate()
-    assert set(namespaces) <= set(sweep())
+    with ThreadPoolExecutor() as pool:
+        for result in [pool.submit(sweep) for _ in range(3)]:
+            result.result()
     assert not [path for path in NAMESPACES.iterdir() if path.name.startswith(prefix)]
