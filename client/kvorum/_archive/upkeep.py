@@ -51,7 +51,7 @@ def is_base_due(last: SegmentHeader, now_us: int, keep_us: int) -> bool:
 def inherited_keep_us(archive: Archive, last: SegmentHeader) -> int:
     """Return the retention without ``--keep``: the default, or the archive's if that is longer."""
     if last.keep_us:
-        return max(last.keep_us, DEFAULT_KEEP_US)
+        return max(_recorded_keep_us(archive, last), DEFAULT_KEEP_US)
     # Release 0.5 did not record the retention, so it is inferred from the oldest segment. Segments
     # expire together with their daily base, so an archive with the default retention may reach back
     # up to two days further than that retention.
@@ -60,6 +60,17 @@ def inherited_keep_us(archive: Archive, last: SegmentHeader) -> int:
         return DEFAULT_KEEP_US
     whole_days_us = (last.time_us - first.header.time_us) // DAY_US * DAY_US
     return whole_days_us if whole_days_us >= DEFAULT_KEEP_US + 2 * DAY_US else DEFAULT_KEEP_US
+
+
+def _recorded_keep_us(archive: Archive, last: SegmentHeader) -> int:
+    # An archiver that can read no segment starts a run without `previous_run_end_us`, and records
+    # the default retention. The previous run's retention applies once that run is readable again.
+    may_be_guessed = last.keep_us == DEFAULT_KEEP_US and not last.previous_run_end_us
+    if may_be_guessed and last.run_start > last.oldest_segment:
+        before = archive.first_readable([last.run_start - 1])
+        if before is not None:
+            return _recorded_keep_us(archive, before.header)
+    return last.keep_us
 
 
 def replay_problem(

@@ -200,6 +200,20 @@ async def test_inherited_retention_survives_segments_that_are_briefly_unreadable
     assert (site.value(), newest(site).keep_us) == (b"3", 90 * DAY_US)
 
 
+async def test_retention_survives_starts_at_which_no_segment_is_readable(site):
+    await site.write(await site.follower(keep=90 * 86_400), "1")
+    intact = {}
+    for value in "23":
+        path = site.files("segments")[-1]
+        intact[path] = path.read_bytes()
+        path.write_bytes(b"")
+        await site.write(await site.follower(keep=None), value)
+    for path, content in intact.items():
+        path.write_bytes(content)
+    await site.write(await site.follower(keep=None), "4")
+    assert newest(site).keep_us == 90 * DAY_US
+
+
 async def test_temporary_read_errors_expire_no_segment_of_the_retention(site, follower):
     await follower.renew_base()
     for value in "123":
