@@ -266,6 +266,17 @@ async def test_leases_live_as_long_as_in_the_source(sides: tuple[Server, Server]
     assert destination.stub.LeaseTimeToLive(etcd.LeaseTimeToLiveRequest(ID=long)).grantedTTL == 600
 
 
+async def test_expired_copy_of_the_lowest_lease_id_is_restored(real: Server, ours: Server) -> None:
+    real.put(b"leased", lease=(lease := real.grant(600, -(2**63))))
+    async with following(real, ours) as mirror:
+        await mirror.following()
+        ours.stub.LeaseRevoke(etcd.LeaseRevokeRequest(ID=1))  # as if it had expired
+        real.put(b"leased", b"new", lease)
+        real.put(b"later")
+        await until(lambda: b"later" in ours.items(), "both writes are copied")
+        assert ours.contents().get(b"leased") == (b"new", 1)
+
+
 def test_negative_and_colliding_lease_ids(real: Server, ours: Server) -> None:
     real.put(b"a/negative", lease=real.grant(60, -5))
     check_mirror(real, ours, "--prefix", "a/", "--once")

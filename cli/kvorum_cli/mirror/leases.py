@@ -49,7 +49,11 @@ class Leases:
     async def restore(self, copy: int) -> bool:
         """Recreate the expired lease `copy`. Return False if its original has ended too."""
         # The id of the original may be negative; see `copied_lease`.
-        originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
+        originals = [
+            lease
+            for lease in (copy, copy - 2**63, -(2**63))
+            if lease in self.held and copied_lease(lease) == copy
+        ]
         return bool(originals and await self._renew(originals[0]))
 
     def _converted(self, entry: KeyState) -> KeyState:
