@@ -105,8 +105,10 @@ class Queue:
     ) -> list[int]:
         """Append many jobs concurrently, each in a separate write.
 
-        The jobs keep the order of `values` unless the leader fails during the call. Errors are
-        handled as in `AsyncClient.put_many`.
+        The jobs keep the order of `values` unless the client has to retry a write, for example
+        because the leader fails or is overloaded. If the order is essential, call `put` for one job
+        at a time. After any error from the cluster, such as `Busy` or `DiskFull`, some of the jobs
+        may have been added.
 
         Args:
             values: The payloads.
