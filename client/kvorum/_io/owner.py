@@ -24,7 +24,7 @@ from types import FrameType, MappingProxyType
 from typing import Any, Generic, NamedTuple, TypeVar
 from weakref import ref
 
-from kvorum._io.loop_thread import calling_thread, is_for_thread
+from kvorum._io.loop_thread import calling_thread, current_owner, is_for_thread, waiting_frame
 from kvorum._io.user_warning import is_in_sdk
 
 T = TypeVar("T")
@@ -64,7 +64,8 @@ class CallerVar(Generic[T]):
     def set(self, value: T) -> None:
         # This searches the whole stack, because a coroutine without a task has the call's context.
         frames = [frame for frame, _ in walk_stack(sys._getframe(1))]
-        self._variable.set((value, _pool_call(frames)))
+        call = _submitted_call(frames)
+        self._variable.set((value, call if call and _is_in_thread_context() else None))
 
 
 class Owner:
@@ -75,6 +76,7 @@ class Owner:
 
     __slots__ = (
         "__weakref__",
+        "_call",
         "_pool_call",
         "_task",
         "_thread",
@@ -93,7 +95,9 @@ class Owner:
         """The running functions from the caller of the SDK outwards; empty if there is none."""
         self.generator = next(filter(_is_generator, frames), None)
         """The frame of the innermost generator that was running, or None."""
-        self._pool_call = _pool_call(frames)
+        self._call = _submitted_call(frames)
+        self._pool_call = self._call if self._call and _is_in_thread_context() else None
+        """The submitted call, unless it has a context of its own."""
         self.uses_stack = bool(frames) and _module_of(frames[0]) == "contextlib"
         """Whether an `ExitStack` made the call. Any thread may close a stack."""
         self.blocks_loop = (
@@ -147,6 +151,21 @@ class Owner:
         """
         return self._pool_call is not None and self._pool_call.has_returned()
 
+    def is_running(self) -> bool:
+        """Return whether this owner's task or submitted call is known to be running."""
+        if self._task is None:
+            return self._call is not None and not self._call.has_returned()
+        return self.running_task() is not None
+
+    def is_finished_thread(self) -> bool:
+        """Return whether this owner was a thread or greenlet that has finished."""
+        if self._task is not None or self.generator is not None:
+            return False
+        thread = self._thread()
+        if isinstance(thread, threading.Thread):
+            return thread not in threading.enumerate()  # `is_alive` can raise for a foreign thread
+        return not thread  # a finished greenlet is false
+
     def has_ended(self) -> bool:
         """Return whether this owner's task, thread or submitted call is known to have ended."""
         if self.generator is not None:  # the generator can be resumed elsewhere
@@ -176,6 +195,19 @@ class Owner:
         if self._task is None:
             return self._thread is caller._thread
         return self._task is caller._task
+
+
+def calling_scope() -> object:
+    """Return the frame of the caller's innermost generator, or else its thread or task.
+
+    The `with` blocks of one scope exit in the reverse order of their entry.
+    """
+    frame: FrameType | None = waiting_frame() or sys._getframe(1)
+    while frame is not None:
+        if _is_generator(frame) and not is_in_sdk(frame):
+            return frame
+        frame = _parent(frame)
+    return current_owner()
 
 
 def recorded_in_context(by_owner: Mapping["ref[Owner]", T]) -> list[T]:
@@ -215,15 +247,15 @@ def _application_frames() -> list[FrameType]:
     return frames
 
 
-def _pool_call(frames: list[FrameType]) -> _PoolCall | None:
-    """Return the submitted call that `frames` belong to, unless it has a context of its own."""
+def _submitted_call(frames: list[FrameType]) -> _PoolCall | None:
+    """Return the submitted call that `frames` belong to, if there is one."""
     # This is a loop, because an unfinished generator expression would swallow a signal handler's
     # exception when it is finalized.
     for frame in frames:
         if frame.f_code.co_qualname == "_WorkItem.run" and frame.f_back is not None:
             future = getattr(_variable(frame, "self"), "future", None)
             # The callbacks of a finished future also run in this frame.
-            if not isinstance(future, Future) or future.done() or not _is_in_thread_context():
+            if not isinstance(future, Future) or future.done():
                 return None
             return _PoolCall(ref(future), _variable(frame.f_back, "executor_reference"))
     return None

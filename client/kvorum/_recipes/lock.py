@@ -677,7 +677,7 @@ class Lock:
             return None
         child = block.successor
         if child is not None and not child.is_released:
-            return None if child.owner.running_task() else child
+            return None if child.owner.is_running() else child
         # Nothing links an executor's call to the block. A normal exit implies that the block holds
         # the lock again, but after an error or a loss, the hold may be another caller's.
         holds = self._state.releasable()
@@ -685,7 +685,8 @@ class Lock:
             return None
         (hold,) = holds
         is_later = hold.contender.token > block.contender.token
-        return hold if is_later and hold.owner.has_left_pool() else None
+        has_returned = hold.owner.has_left_pool() or hold.owner.is_finished_thread()
+        return hold if is_later and has_returned else None
 
     async def _exit_after_loss(self, candidates: list[Hold]) -> KvorumError:
         """Count an exit that may be a lost block's as an unmatched release, and return the loss."""

@@ -4,8 +4,9 @@ import asyncio
 import contextvars
 import functools
 import operator
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 
 import pytest
 
@@ -617,3 +618,33 @@ async def test_free_lock_seen_by_a_pool_call_does_not_delay_the_next_call(kv, bl
         blocking.break_lock("free in a pool", first.result())
         assert second.result()
     lock.release()
+
+
+def test_block_that_acquires_again_in_a_temporary_thread_releases_on_exit(blocking):
+    with blocking.lock("resumed in a thread") as lock:
+        lock.release()
+        thread = threading.Thread(target=lock.acquire)
+        thread.start()
+        thread.join()
+    assert not lock.locked()
+
+
+def test_released_block_that_fails_keeps_the_lock_of_a_running_call_with_its_context(blocking):
+    lock = blocking.lock("held by a running call")
+    step = threading.Barrier(2, timeout=60)
+
+    def work():
+        lock.acquire()
+        step.wait()
+        step.wait()
+        assert lock.locked()
+        lock.release()
+
+    with ThreadPoolExecutor(1) as pool:
+        with suppress(KeyError), lock:
+            lock.release()
+            call = pool.submit(contextvars.copy_context().run, work)  # like `asyncio.to_thread`
+            step.wait()
+            raise KeyError
+        step.wait()
+        call.result()
