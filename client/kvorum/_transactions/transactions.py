@@ -53,6 +53,8 @@ from kvorum._errors import (
 )
 from kvorum._interrupts import is_interrupt
 from kvorum._io.caller import Caller, Pending
+from kvorum._io.loop_thread import current_owner
+from kvorum._io.owner import calling_scope
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
 from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
@@ -169,8 +171,10 @@ class Transaction:
         """Whether the reads that preceded an error have failed their validation."""
         self._is_entered = False
         self._write_count = 0
-        self._nested_blocks: list[int] = []
-        """The `_write_count` at the start of each open block, except the outermost one."""
+        self._opener: object = None
+        """The thread or task that entered the outermost block; None outside that block."""
+        self._nested_blocks: list[tuple[object, int]] = []
+        """The `calling_scope` and initial `_write_count` of every other open block."""
         self._nested_error: BaseException | None = None
         """The error that left the writes of a nested block incomplete."""
         self._warning: weakref.finalize[[], Transaction] | None = None
@@ -576,7 +580,9 @@ class Transaction:
     async def __aenter__(self) -> Self:
         self._check_open()
         if self._is_entered:
-            self._nested_blocks.append(self._write_count)
+            self._nested_blocks.append((calling_scope(), self._write_count))
+        else:
+            self._opener = current_owner()
         self._is_entered = True
         if self._warning is not None:
             self._warning.detach()
@@ -588,11 +594,9 @@ class Transaction:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._nested_blocks:  # only the outermost block commits
-            has_written = self._nested_blocks.pop() < self._write_count
-            if error is not None and has_written:
-                self._nested_error = error
+        if self._nested_blocks and self._exit_nested(error):  # only the outermost block commits
             return
+        self._opener = None
         with self._writing:
             self._is_over = True
         if error is not None:
@@ -618,6 +622,19 @@ class Transaction:
             completion.is_committed = True
         for completion in self._returned:  # jobs that this attempt may have chosen not to finish
             completion.failure = None
+
+    def _exit_nested(self, error: BaseException | None) -> bool:
+        """End the caller's nested block. Return False if the caller exits the outermost block."""
+        # A block in another task or in a generator can outlive the blocks that were entered first.
+        scope = calling_scope()
+        own = [i for i, (other, _) in enumerate(self._nested_blocks) if other is scope]
+        if not own and current_owner() is self._opener:
+            return False
+        _, write_count = self._nested_blocks.pop(own[-1] if own else -1)
+        has_failed = error is not None and not isinstance(error, GeneratorExit)
+        if has_failed and write_count < self._write_count and not self._is_over:
+            self._nested_error = error
+        return True
 
     async def _abort(self, error: BaseException) -> None:
         try:

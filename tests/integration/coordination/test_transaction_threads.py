@@ -30,3 +30,16 @@ def test_commit_during_writes_of_threads_includes_every_accepted_write(cluster, 
             counts = pool.map(add_until_commit, [transaction] * THREADS)
             started.wait()
         assert int(kv.get("sum of threads").value) == sum(counts)
+
+
+def test_blocking_transaction_commits_while_a_generator_is_in_a_nested_block(cluster):
+    def keys(transaction):
+        with transaction:
+            yield "key of a generator"
+
+    with Client(cluster.endpoints, timeout=60) as kv:
+        with kv.transaction() as transaction:
+            generator = keys(transaction)
+            transaction.put(next(generator), "")
+        assert kv.get("key of a generator") is not None
+        generator.close()

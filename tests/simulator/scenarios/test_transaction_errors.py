@@ -175,3 +175,60 @@ def test_scan_that_outlives_its_transaction_warns(consumed):
             assert len([item async for item in items]) == 2 - consumed
 
     run_client(program)
+
+
+def test_nested_block_that_outlives_a_failed_transaction_does_not_commit():
+    async def helper(t):
+        async with t:
+            await asyncio.sleep(2)
+
+    async def program(kv):
+        with suppress(KeyError):
+            async with kv.transaction() as t:
+                t.put("k", "")
+                task = asyncio.create_task(helper(t))
+                await asyncio.sleep(1)
+                raise KeyError
+        await task
+        assert await kv.get("k") is None
+
+    run_client(program, partitions=1)
+
+
+def test_failed_write_of_overlapping_nested_blocks_prevents_the_commit():
+    async def fail(t):
+        async with t:
+            t.put("k", "")
+            await asyncio.sleep(1)
+            raise KeyError
+
+    async def wait(t):
+        async with t:
+            await asyncio.sleep(2)
+
+    async def program(kv):
+        with pytest.raises(InvalidRequest, match="nested"):
+            async with kv.transaction() as t:
+                await asyncio.gather(fail(t), wait(t), return_exceptions=True)
+        assert await kv.get("k") is None
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_nested_block_of_an_unfinished_generator_does_not_prevent_the_commit(is_closed):
+    async def keys(t):
+        async with t:
+            yield "k"
+
+    async def program(kv):
+        async with kv.transaction() as t:
+            generator = keys(t)
+            t.increment(await anext(generator))
+            if is_closed:
+                await generator.aclose()
+        assert await kv.get("k") is not None
+        await generator.aclose()
+        assert (await kv.get("k")).value == b"1"
+
+    run_client(program, partitions=1)
