@@ -397,9 +397,41 @@ class Salvage:
 
         Return the state's ``MetaRow``, and whether the state has all its rows and its history.
         """
+        # A copy that the log of `replica` cannot continue is installed as a snapshot, which must be
+        # newer than the checkpoint.
+        usable = [
+            copy
+            for copy in copies
+            if is_in_log(copy.meta, replica) or copy.meta.index > replica.checkpoint_index
+        ]
+        if not usable:
+            problem = f"the state of group {replica.group} is lost on this node"
+            raise ToolError("; ".join([problem, *self._unopened, REMEDY]))
+        latest = max(usable, key=lambda copy: (not copy.contradiction, copy.meta.index))
+        try:
+            assembled = self._assemble_at(latest, replica, newest, copies)
+        except ToolError:
+            if len(usable) == 1:
+                raise
+            # A copy that cannot reach the index of `latest` may be usable at its own index.
+            return self._assemble(replica, newest, [copy for copy in copies if copy is not latest])
+        if latest.contradiction:
+            self.losses.append(
+                f"group {replica.group}: possibly any data, because its only copy is in a database "
+                f"that had the error {latest.contradiction!r}"
+            )
+        return assembled
+
+    def _assemble_at(
+        self,
+        latest: _Copy,
+        replica: RecoveredReplica,
+        newest: RecoveredReplica,
+        copies: list[_Copy],
+    ) -> tuple[MetaRow, bool]:
+        """Like ``_assemble``, but merge `copies` at the index of `latest`."""
         group = replica.group
         space = replica.space
-        latest = self._latest_of(replica, copies)
         copies = [copy for copy in copies if copy is latest or not copy.contradiction]
         base, *peers = self._rows_at(latest, copies)
         merge = _Merge(base, peers)
@@ -425,26 +457,6 @@ class Salvage:
         self._make_consistent(group, space, holes)
         return stored_meta(self.engine, space) or latest.meta, False
 
-    def _latest_of(self, replica: RecoveredReplica, copies: list[_Copy]) -> _Copy:
-        """Return the most advanced usable copy. Prefer those without a ``contradiction``."""
-        # A copy that the log of `replica` cannot continue is installed as a snapshot, which must be
-        # newer than the checkpoint.
-        usable = [
-            copy
-            for copy in copies
-            if is_in_log(copy.meta, replica) or copy.meta.index > replica.checkpoint_index
-        ]
-        if not usable:
-            problem = f"the state of group {replica.group} is lost on this node"
-            raise ToolError("; ".join([problem, *self._unopened, REMEDY]))
-        latest = max(usable, key=lambda copy: (not copy.contradiction, copy.meta.index))
-        if latest.contradiction:
-            self.losses.append(
-                f"group {replica.group}: possibly any data, because its only copy is in a database "
-                f"that had the error {latest.contradiction!r}"
-            )
-        return latest
-
     def _rows_at(self, latest: _Copy, copies: list[_Copy]) -> list[_Rows]:
         """Return the rows of each copy that can reach the index of `latest`, the best first. If one
         is completely readable, return only that one.
@@ -458,8 +470,8 @@ class Salvage:
                     found.append(rows)
         if not found:
             raise ToolError(
-                f"group {latest.replica.group} was damaged during a large delete, or its settings "
-                f"are unreadable; {REMEDY}"
+                f"the settings of group {latest.replica.group} are unreadable, or an unfinished "
+                f"large delete needs unreadable rows; {REMEDY}"
             )
         return found
 

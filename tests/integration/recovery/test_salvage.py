@@ -475,6 +475,21 @@ def test_salvage_updates_the_keys_of_a_lagging_donor_from_the_history(single, tm
     assert salvaged_values(data, KEYS, [donor]) == intact
 
 
+def test_salvage_uses_a_lagging_state_if_the_latest_one_is_unusable(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    shutil.copytree(data, donor)
+    old_table = max(donor.glob("state/*.sst"), key=lambda table: table.stat().st_size)
+    for key in (KEYS[100], "late"):
+        log_entry(donor, Submission(put=Put(key=key.encode())))
+    apply_log(donor, "unapplied")
+    old_table.unlink()
+    flip(data, KEYS[100])  # so that this state cannot reach the donor's index
+    losses, rows = salvaged_values(data, [*KEYS, "late"], [donor])
+    assert {KEYS[100], "late"} <= rows.keys()
+    assert all(key in rows or is_named(key, "\n".join(losses)) for key in KEYS)
+    assert len(rows) > len(KEYS) // 2
+
+
 def test_salvage_keeps_a_key_whose_ttl_is_readable_only_in_the_history(single):
     data = single.nodes[0].data
     log_entry(data, Submission(put=Put(key=b"session", ttl_ms=3_600_000)))
