@@ -6,7 +6,7 @@ revision has the same row in every state from that revision on, so an older stat
 
 from collections.abc import Sequence
 
-from kvorum_server.kv.rows import EVENT_KEY, LEASE_ID, STAMP, events, is_tombstone
+from kvorum_server.kv.rows import EVENT_KEY, LEASE_ID, STAMP, TTL_INDEX, events, is_tombstone
 from kvorum_server.kv.sessions.lease_state import LeaseState, lease_row
 from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.large_values import SUMMARY_BYTES, large_key
@@ -60,6 +60,7 @@ def rebuild_ttls(engine: Engine, space: int) -> None:
     """Write the missing TTL rows of current keys, if their events record a certain deadline."""
     renewed = engine.get(MetaRow.key(space) + RENEWED)
     renewed_at = STAMP.unpack(renewed)[0] if renewed else -1
+    passed = _passed_deadlines(engine, space)
     for _, row in engine.scan(table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)):
         found = events(row)
         for position, record in leases_by_position(trailer_of(row)).items():
@@ -74,16 +75,28 @@ def rebuild_ttls(engine: Engine, space: int) -> None:
             # A TTL from before feature level 7 is in the table of leases.
             if engine.get(ttl_key) or engine.get(table_prefix(space, Table.LEASE) + identity):
                 continue
+            # Revoking the lease of a locked key writes no event, but makes the lease due.
+            deadline = passed.get(lease_of(version), record.deadline)
             lease = LeaseState(
                 record.ttl_ms,
-                record.deadline,
-                is_ending=False,
+                deadline,
+                is_ending=deadline < record.deadline,
                 is_private=True,
                 keys=1,
                 owner=record.owner,
                 is_indexed=True,
             )
             engine.write({ttl_key: lease_row(lease)})
+
+
+def _passed_deadlines(engine: Engine, space: int) -> dict[int, int]:
+    """Return the deadline of each lease that the index of deadlines lists as due."""
+    meta = stored_meta(engine, space)
+    assert meta is not None
+    prefix = table_prefix(space, Table.TTL_DEADLINE)
+    rows = engine.scan(prefix, prefix + TTL_INDEX.pack(meta.stamp + 1, 0))
+    due = (TTL_INDEX.unpack_from(key, PREFIX_BYTES) for key, _ in rows)
+    return {identity: deadline for deadline, identity in due}
 
 
 def _clipped(holes: list[Hole], start: bytes, end: bytes) -> list[Hole]:

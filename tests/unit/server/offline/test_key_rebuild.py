@@ -12,6 +12,7 @@ from kvorum_server.storage.rows import Table, table_end, table_prefix
 from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.history_setup import clear_all
 from tests.unit.server.kv.kv_harness import SPACE, Harness
+from tests.unit.server.kv.transaction_setup import OTHER, prepare, puts
 
 
 def write(harness, random):
@@ -89,3 +90,19 @@ def test_ttls_are_rebuilt_unless_a_keep_alive_may_have_extended_them():
     del expected[renewed]
     assert len(expected) == 2
     assert table_of(engine, Table.TTL) == expected
+
+
+def test_rebuilt_ttl_of_a_locked_key_stays_revoked():
+    harness = Harness(group=OTHER)
+    harness.level = 8
+    harness.do(Submission(put=Put(key=b"locked", ttl_ms=60_000)), stamp=1000)
+    (ttl,) = table_of(harness.engine, Table.TTL)
+    harness.do(prepare(puts(locked="new")), stamp=1000)
+    revoke = Submission(lease_revoke={"lease": int.from_bytes(ttl[-8:])})
+    assert harness.do(revoke, stamp=2000).lease_revoke.ending
+    engine = copy_of(harness)
+    engine.write({ttl: None})
+
+    rebuild_ttls(engine, SPACE)
+
+    assert engine.get(ttl) == harness.engine.get(ttl)
