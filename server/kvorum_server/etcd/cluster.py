@@ -5,6 +5,7 @@ from urllib.parse import urlsplit
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.gateway.backend import NodeParts
@@ -19,6 +20,11 @@ INVALID_URLS = etcd_failure(Status.INVALID_ARGUMENT, "given member URLs are inva
 URL_EXISTS = etcd_failure(Status.FAILED_PRECONDITION, "Peer URLs already exists")
 SEVERAL_URLS = kvorum_failure(
     Status.INVALID_ARGUMENT, "a member has only one address; give exactly one peer URL"
+)
+REPLACEMENT_PENDING = kvorum_failure(
+    Status.FAILED_PRECONDITION,
+    "a node with the same name is expected to replace this member; cancel the replacement with "
+    "'kvorum member remove NAME' first",
 )
 
 
@@ -57,6 +63,11 @@ class ClusterService:
     ) -> etcd.MemberRemoveResponse:
         members = await _current_members(context)
         member = _find(members, request.ID)
+        # Removing the name of an expected node would only cancel the replacement.
+        membership = await context.client.membership(timeout=context.timeout())
+        is_expected = any(node.name == member.name for node in membership.expected)
+        if is_expected and membership.level >= EXPECTED_FIRST_LEVEL:
+            raise EtcdError(REPLACEMENT_PENDING)
         await context.client.remove_member(member.name, timeout=context.timeout())
         members.remove(member)
         return etcd.MemberRemoveResponse(
