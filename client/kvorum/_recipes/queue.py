@@ -5,7 +5,7 @@ implement `Queue.take`. `job_schedule` makes delayed jobs available when they ar
 `job_repair` lists, removes and retries jobs.
 """
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from functools import partial
 
 from kvorum._blocking import Blocking, blocking, factory, iterating
@@ -25,6 +25,11 @@ from kvorum._recipes.job_repair import JobInfo, JobState, QueueCounts, Repair, c
 from kvorum._recipes.job_schedule import Schedule, leader_time_ms
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Put, TxnResult
+
+# `put_many` stays at a sixteenth of a node's default limits on requests in flight. Beyond those
+# limits, the node rejects some jobs with BUSY, and later jobs overtake their retries.
+BATCH_JOBS_MAX = 1024
+BATCH_BYTES_MAX = 1 << 20
 
 
 @traced("queue.", "_client.caller", jobs="queue.jobs")
@@ -113,8 +118,8 @@ class Queue:
         Args:
             values: The payloads.
             delay: Deliver the jobs no earlier than after this many seconds. Needs feature level 8.
-            timeout: The deadline in seconds. Jobs are sent in batches of up to 16,384, and the
-                deadline applies to each batch separately.
+            timeout: The deadline in seconds. Jobs are sent in batches of up to 1,024 jobs and
+                1 MiB, and the deadline applies to each batch separately.
 
         Returns:
             The ids of the jobs.
@@ -132,8 +137,11 @@ class Queue:
         due_ms = await self._due_ms(delay, timeout)
         table, timeout = await caller.connect("put", timeout)
         route = caller.route(table, self._keys.job)
-        start = partial(self._start_put, route, due_ms, timeout)
-        responses = await caller.finish_each(start, contents)
+        responses: list[TxnResult] = []
+        for batch in _batches(contents):
+            caller.dispatcher.pending.check_capacity(len(batch))
+            calls = [self._start_put(route, due_ms, timeout, content) for content in batch]
+            responses += await caller.finish_all(calls, has_written=bool(responses))
         if due_ms is not None:
             Schedule.of(self._client, self._keys).invalidate()
         return [response.revision for response in responses]
@@ -319,6 +327,20 @@ class Queue:
 
     def _appends(self, value: bytes, due_ms: int | None) -> list[Put]:
         return self._keys.appends(value, due_ms)
+
+
+def _batches(contents: list[bytes]) -> Iterator[list[bytes]]:
+    batch: list[bytes] = []
+    size = 0
+    for content in contents:
+        if batch and (len(batch) == BATCH_JOBS_MAX or size + len(content) > BATCH_BYTES_MAX):
+            yield batch
+            batch = []
+            size = 0
+        batch.append(content)
+        size += len(content)
+    if batch:
+        yield batch
 
 
 def _digits_of_id(job_id: int) -> bytes:
