@@ -22,17 +22,17 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run ``python -m tests.chaos`` as a subprocess, because it enters a namespace."""
     need_namespaces()
     command = [sys.executable, "-m", "tests.chaos", *arguments]
+    process = subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment()
+    )
     try:
-        return subprocess.run(
-            command,
-            capture_output=True,
-            text=True,
-            timeout=WAIT_TIMEOUT_SECONDS,
-            check=False,
-            env=environment(),
-        )
+        output, errors = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
+        assert not list(NAMESPACES.glob(f"{NAME_PREFIX}-{process.pid}-*")), errors
     finally:
+        with process:
+            process.kill()
         sweep()
+    return subprocess.CompletedProcess(command, process.returncode, output, errors)
 
 
 @each_protocol
@@ -48,8 +48,6 @@ def test_a_short_run_is_clean_and_leaves_a_report(consensus: str, tmp_path: Path
     assert "| partition |" in text
     assert re.search(r"etcd's API checked \| [1-9]", text)
     assert str(report) in done.stdout
-    left = [path.name for path in NAMESPACES.glob(f"{NAME_PREFIX}-*")]
-    assert not [name for name in left if not Path(f"/proc/{name.split('-')[2]}").exists()]
 
 
 def test_an_outage_is_measured() -> None:
