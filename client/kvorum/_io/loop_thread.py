@@ -14,6 +14,7 @@ would deadlock.
 
 import asyncio
 import contextvars
+import gc
 import inspect
 import sys
 import warnings
@@ -171,7 +172,14 @@ def waiting_frame() -> FrameType | None:
     call = _current_call.get(None)
     if call is None:
         return None
-    running = sys._current_frames().get(call.thread_id)
+    # Python 3.11 can deadlock if a garbage collection starts in `_current_frames` (gh-106883).
+    was_enabled = gc.isenabled()
+    try:
+        gc.disable()
+        running = sys._current_frames().get(call.thread_id)
+    finally:
+        if was_enabled:
+            gc.enable()
     # `gr_frame` is the frame of a suspended greenlet. It is None while the greenlet runs.
     return getattr(call.greenlet, "gr_frame", None) or running
 

@@ -237,6 +237,20 @@ def test_started_client_works_when_no_further_thread_can_start(cluster: Cluster)
     check(code, cluster.endpoints.replace("127.0.0.1", "localhost"))
 
 
+def test_garbage_collection_during_a_nested_transaction_does_not_deadlock(cluster: Cluster) -> None:
+    code = """
+    with client() as kv, kv.transaction() as t:
+        # Freeing a `local` needs the interpreter's lock that `sys._current_frames` holds.
+        gc.callbacks.append(lambda phase, info: threading.local())
+        gc.set_threshold(1, 1000)
+        for _ in range(50):
+            with t:
+                assert gc.isenabled()
+        gc.callbacks.clear()
+    """
+    check(code, cluster.endpoints)
+
+
 def test_uwsgi_master_that_uses_a_client_warns(cluster: Cluster) -> None:
     def output_of(use: str, *options: str) -> str:
         code = f"import kvorum, os; kvorum.Client({cluster.endpoints!r}).{use}; os._exit(0)"
@@ -281,6 +295,10 @@ def test_greenlets_share_a_client_and_own_their_locks(
             kv.get_many("ab")
         assert caught[0].filename == "<string>"
 
+    with lock:
+        lock.release()
+        concurrently(1, lock.acquire)
+    assert not lock.locked()
     concurrently(20, add)
     assert asyncio._get_running_loop() is None
     with client() as second:
