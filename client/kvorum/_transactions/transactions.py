@@ -18,7 +18,7 @@ from _thread import RLock  # gevent replaces `threading.RLock`
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from operator import index
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Literal, Self, SupportsIndex, TypeAlias, TypeVar
 
 from kvorum._blocking import (
@@ -628,7 +628,9 @@ class Transaction:
         # A block in another task or in a generator can outlive the blocks that were entered first.
         scope = calling_scope()
         own = [i for i, (other, _) in enumerate(self._nested_blocks) if other is scope]
-        if not own and current_owner() is self._opener:
+        # A generator, such as a FastAPI dependency, can exit its block in any thread or task.
+        may_be_opener = scope is self._opener or isinstance(scope, FrameType)
+        if not own and may_be_opener and not self._is_over:
             return False
         _, write_count = self._nested_blocks.pop(own[-1] if own else -1)
         has_failed = error is not None and not isinstance(error, GeneratorExit)

@@ -232,3 +232,24 @@ def test_nested_block_of_an_unfinished_generator_does_not_prevent_the_commit(is_
         assert (await kv.get("k")).value == b"1"
 
     run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_outermost_block_that_exits_in_another_task_decides_the_outcome(fails):
+    async def block(t):
+        async with t:
+            yield
+
+    async def program(kv):
+        t = kv.transaction()
+        outer, inner = block(t), block(t)
+        await anext(outer)
+        t.put("k", "")
+        await anext(inner)
+        with suppress(KeyError, StopAsyncIteration):
+            await asyncio.ensure_future(outer.athrow(KeyError()) if fails else anext(outer))
+        assert (await kv.get("k") is None) == fails
+        await anext(inner, None)
+        assert (await kv.get("k") is None) == fails
+
+    run_client(program, partitions=1)
