@@ -159,6 +159,20 @@ def test_restore_point_before_the_first_write_is_accepted_but_an_earlier_time_is
     run_client(program, namespace=namespace)
 
 
+@pytest.mark.parametrize("protocol", ["2pc", "3pc"])
+def test_restore_point_follows_a_transaction_that_is_acknowledged_but_not_applied(protocol):
+    async def program(process):
+        async with process.client() as kv:
+            for number in range(12):
+                async with kv.transaction(protocol=protocol) as transaction:
+                    transaction.put(f"audit/{number}", "")
+                    transaction.put(f"orders/{number}", "")
+                point = await kv.restore_point(prefix="orders/")
+                assert not (await kv.revert(prefix="orders/", to=point)).writes
+
+    run_processes(program, partitions=4)
+
+
 def test_restore_point_before_the_first_write_of_a_partition_reverts_a_single_key():
     async def program(kv):
         await kv.put("other", "")
