@@ -9,7 +9,7 @@ import random
 import re
 import shutil
 import signal
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -26,8 +26,8 @@ from kvorum_server.offline.new_cluster import force_new_cluster
 from kvorum_server.offline.replay import replayed_partition, rows_at
 from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import stopped_node, write_records
-from kvorum_server.offline.verify import verify
-from kvorum_server.storage.errors import StateBeyondRepair
+from kvorum_server.offline.verify import state_of, verify
+from kvorum_server.storage.errors import EngineDamage, StateBeyondRepair
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import (
     CheckpointTaken,
@@ -475,6 +475,17 @@ def test_salvage_updates_the_keys_of_a_lagging_donor_from_the_history(single, tm
     assert salvaged_values(data, KEYS, [donor]) == intact
 
 
+def readable_keys(data):
+    """Return those of `KEYS` whose current row a point read finds."""
+    found = set()
+    with stopped_node(data) as (_, check), state_of(data) as engine:
+        for key in KEYS:
+            with suppress(EngineDamage):
+                if engine.get(current_row(check.replicas[1], key)):
+                    found.add(key)
+    return found
+
+
 def test_salvage_uses_a_lagging_state_if_the_latest_one_is_unusable(single, tmp_path):
     data, donor = single.nodes[0].data, tmp_path / "donor"
     shutil.copytree(data, donor)
@@ -484,10 +495,11 @@ def test_salvage_uses_a_lagging_state_if_the_latest_one_is_unusable(single, tmp_
     apply_log(donor, "unapplied")
     old_table.unlink()
     flip(data, KEYS[100])  # so that this state cannot reach the donor's index
+    readable = readable_keys(data)
+    assert {KEYS[0], KEYS[-1]} <= readable
     losses, rows = salvaged_values(data, [*KEYS, "late"], [donor])
-    assert {KEYS[100], "late"} <= rows.keys()
-    assert all(key in rows or is_named(key, "\n".join(losses)) for key in KEYS)
-    assert len(rows) > len(KEYS) // 2
+    assert rows.keys() == readable | {KEYS[100], "late"}
+    assert {key for key in KEYS if is_named(key, "\n".join(losses))} == set(KEYS) - readable
 
 
 def test_salvage_keeps_a_key_whose_ttl_is_readable_only_in_the_history(single):
