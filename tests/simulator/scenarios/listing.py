@@ -90,7 +90,7 @@ class Listing:
                 number = next(self._numbers)
                 lists[key] += (number,)
                 steps.append(Append(key, number))
-                transaction.put(key, text_of(lists[key]))
+                transaction.put(key, text_of(lists[key]), keep_ttl=False)
 
     def _busy_list(self) -> str:
         """Return a list that a recent, possibly uncommitted transaction has changed."""

@@ -4,10 +4,12 @@ Each step of a client sends an increment with a new or previously used request I
 be applied once, and all its responses must be equal.
 """
 
+import asyncio
 from dataclasses import replace
 
 from kvorum._client import AsyncClient
 from kvorum._core.results import Decoder
+from kvorum._errors import Busy
 from kvorum_proto.command_pb2 import CommandBatch
 from kvorum_proto.levels import REQUEST_IDS_LEVEL
 from tests.simulator.checks.checkers import require
@@ -56,15 +58,20 @@ class Repeating:
         )
         self._responses[number] = response
 
+    async def _complete(self, kv: AsyncClient, number: int) -> None:
+        try:
+            await self._send(kv, number)
+        except Busy as error:
+            # Some runs have space for only a few dozen IDs. A rejected request must not count.
+            if "request_ids_bytes_max" not in str(error):
+                raise
+
     async def check(self, kv: AsyncClient) -> None:
-        """Complete the unanswered requests and check that each counted once."""
-        for number, response in enumerate(self._responses):
-            if response is None:
-                await self._send(kv, number)
-        for key in range(min(KEYS, len(self._responses))):
+        """Complete the unanswered requests and check that each successful one counted once."""
+        unanswered = [number for number, known in enumerate(self._responses) if known is None]
+        await asyncio.gather(*(self._complete(kv, number) for number in unanswered))
+        for key in range(KEYS):
             item = await kv.get(f"count/{key}")
-            assert item is not None, "the key must exist after a request succeeded"
-            count = len(self._responses[key::KEYS])
-            require(
-                int(item.value) == count, f"{count} requests were sent, but the counter is {item}"
-            )
+            value = 0 if item is None else int(item.value)
+            count = sum(response is not None for response in self._responses[key::KEYS])
+            require(value == count, f"{count} requests succeeded, but the counter is {value}")

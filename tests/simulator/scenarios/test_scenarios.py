@@ -50,6 +50,11 @@ def test_scenario_passes_two_seeds_and_is_not_idle(repeated: str, outcomes: Outc
     assert sum(assert_passed(outcomes, repeated, seed).operations for seed in (1, 2)) > 20
 
 
+def test_requests_rejected_for_lack_of_space_for_ids_do_not_count() -> None:
+    outcome = run_one(830155, scenario="repeated requests")
+    assert not outcome.failure, outcome.details
+
+
 def test_a_seed_gives_the_same_run_twice() -> None:
     first, second = run_scenario("lock", 2), run_scenario("lock", 2)
     assert first.trace.lines == second.trace.lines
