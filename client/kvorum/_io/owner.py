@@ -210,6 +210,19 @@ def calling_scope() -> object:
     return current_owner()
 
 
+def calling_exit_stack() -> object:
+    """Return an object that identifies the `ExitStack` that called the SDK, or else None."""
+    frame: FrameType | None = waiting_frame() or sys._getframe(1)
+    while frame is not None and not is_in_sdk(frame):  # such as a signal handler's frames
+        frame = frame.f_back
+    while frame is not None and is_in_sdk(frame):
+        frame = _parent(frame)
+    if frame is None or _module_of(frame) != "contextlib":
+        return None
+    # The stack itself is unsuitable, because `pop_all` moves the callbacks to a new stack.
+    return getattr(_variable(frame, "self"), "_exit_callbacks", None)
+
+
 def recorded_in_context(by_owner: Mapping["ref[Owner]", T]) -> list[T]:
     """Return the values whose owners the current context has recorded, oldest first.
 

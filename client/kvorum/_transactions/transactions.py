@@ -54,7 +54,7 @@ from kvorum._errors import (
 from kvorum._interrupts import is_interrupt
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.loop_thread import current_owner
-from kvorum._io.owner import calling_scope
+from kvorum._io.owner import calling_exit_stack, calling_scope
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
 from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
@@ -174,7 +174,9 @@ class Transaction:
         self._opener: object = None
         """The thread or task that entered the outermost block; None outside that block."""
         self._nested_blocks: list[tuple[object, int]] = []
-        """The `calling_scope` and initial `_write_count` of every other open block."""
+        """The `calling_exit_stack` or else the `calling_scope` of every other open block, and its
+        initial `_write_count`.
+        """
         self._nested_error: BaseException | None = None
         """The error that left the writes of a nested block incomplete."""
         self._warning: weakref.finalize[[], Transaction] | None = None
@@ -580,7 +582,9 @@ class Transaction:
     async def __aenter__(self) -> Self:
         self._check_open()
         if self._is_entered:
-            self._nested_blocks.append((calling_scope(), self._write_count))
+            stack = calling_exit_stack()
+            scope = calling_scope() if stack is None else stack
+            self._nested_blocks.append((scope, self._write_count))
         else:
             self._opener = current_owner()
         self._is_entered = True
@@ -626,10 +630,16 @@ class Transaction:
     def _exit_nested(self, error: BaseException | None) -> bool:
         """End the caller's nested block. Return False if the caller exits the outermost block."""
         # A block in another task or in a generator can outlive the blocks that were entered first.
-        scope = calling_scope()
-        own = [i for i, (other, _) in enumerate(self._nested_blocks) if other is scope]
+        stack, scope = calling_exit_stack(), calling_scope()
+        scopes = [other for other, _ in self._nested_blocks]
+        own = [i for i, other in enumerate(scopes) if other is stack]
+        # After `ExitStack.push`, a stack exits a block that it has not entered.
+        own = own or [i for i, other in enumerate(scopes) if other is scope]
         # A generator, such as a FastAPI dependency, can exit its block in any thread or task.
         may_be_opener = scope is self._opener or isinstance(scope, FrameType)
+        if stack is not None:
+            # So can a stack, but the block of any thread or task may have been pushed onto it.
+            may_be_opener |= all(isinstance(other, (FrameType, type(stack))) for other in scopes)
         if not own and may_be_opener and not self._is_over:
             return False
         _, write_count = self._nested_blocks.pop(own[-1] if own else -1)

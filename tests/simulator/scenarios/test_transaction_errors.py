@@ -1,7 +1,7 @@
 """Tests of the exceptions of transactions, after stale reads or incorrect use."""
 
 import asyncio
-from contextlib import nullcontext, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 
 import pytest
 
@@ -250,6 +250,59 @@ def test_outermost_block_that_exits_in_another_task_decides_the_outcome(fails):
             await asyncio.ensure_future(outer.athrow(KeyError()) if fails else anext(outer))
         assert (await kv.get("k") is None) == fails
         await anext(inner, None)
+        assert (await kv.get("k") is None) == fails
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("closed", ["in a generator", "after pop_all", "after push", "last"])
+def test_nested_block_of_an_exit_stack_does_not_decide_the_outcome(closed, fails):
+    @asynccontextmanager
+    async def resources():
+        async with AsyncExitStack() as stack:
+            yield stack
+
+    async def nest(t, stack):
+        if closed == "in a generator":
+            async with resources() as inner:
+                await inner.enter_async_context(t)
+        elif closed == "after pop_all":
+            await asyncio.create_task(stack.enter_async_context(t))
+            await stack.pop_all().aclose()
+        elif closed == "after push":
+            stack.push_async_exit(await t.__aenter__())
+            await stack.aclose()
+        else:
+            await stack.enter_async_context(t)
+
+    async def program(kv):
+        async with AsyncExitStack() as stack:
+            with suppress(KeyError):
+                async with kv.transaction() as t:
+                    t.put("k", "")
+                    await nest(t, stack)
+                    assert await kv.get("k") is None
+                    if fails:
+                        raise KeyError
+            assert (await kv.get("k") is None) == fails
+        assert (await kv.get("k") is None) == fails
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_outermost_exit_stack_that_closes_in_another_task_decides_the_outcome(fails):
+    async def program(kv):
+        outer = AsyncExitStack()
+        t = await outer.enter_async_context(kv.transaction())
+        t.put("k", "")
+        async with AsyncExitStack() as inner:
+            await inner.enter_async_context(t)
+            await asyncio.create_task(
+                outer.__aexit__(KeyError, KeyError(), None) if fails else outer.aclose()
+            )
+            assert (await kv.get("k") is None) == fails
         assert (await kv.get("k") is None) == fails
 
     run_client(program, partitions=1)
