@@ -126,7 +126,7 @@ class TransactionMethods(KeyValue):
         The first retries follow a random delay. After that, transactions that compete for the same
         keys take turns, so that every client makes progress. An exception from `function` discards
         the writes. It propagates if the reads were valid; otherwise `function` runs again. An
-        exception from a signal handler, such as Celery's soft time limit, always propagates. When
+        exception from a signal handler, such as Celery's soft time limit, is never retried. When
         the attempts or the time run out, the error of the last attempt is raised.
 
         Args:
