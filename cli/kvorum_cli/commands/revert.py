@@ -270,10 +270,11 @@ def _apply(plan: Revert, skip_conflicts: bool) -> RevertConflict | None:
         stop = error if isinstance(error, Stop) else Stop(Exit.INTERRUPTED, "interrupted")
         if not written and stop.code not in (Exit.INTERRUPTED, Exit.UNKNOWN_OUTCOME):
             raise
+        instead = f" (instead of an age, give --to {plan.target})" if plan.time else ""
         raise Stop(
             stop.code,
             f"the revert stopped after at least {written} of {key_count(plan.writes)}; to finish, "
-            f"run it again with the same target, {plan.target}: {stop}",
+            f"run the same command again{instead}: {stop}",
         ) from None
 
 

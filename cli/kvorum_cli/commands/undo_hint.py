@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
-from kvorum_cli.internals import readable_point, records_ttls
+from kvorum_cli.internals import before_prepared_deletes, readable_point, records_ttls
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import as_typed, write_note
 from kvorum_proto.times import MICROSECOND
@@ -63,15 +63,18 @@ class UndoHint:
             events = await client.history(
                 prefix=self.prefix, since=self.point + MICROSECOND, limit=0
             )
-            # The events are newest first, so `point` ends before the oldest delete.
+            # The events are newest first, so `latest` ends before the oldest delete.
+            latest = self.point
             deleted = set()
             put_times = []
             for event in events:
                 if event.time and event.kind == "delete":
                     deleted.add(event.key)
-                    self.point = event.time - MICROSECOND
+                    latest = event.time - MICROSECOND
                 elif event.time and event.key in deleted:
                     put_times.append(event.time)
+            # A revert to a time keeps the transactions that were prepared before it.
+            self.point = max(self.point, await before_prepared_deletes(client, self.prefix, latest))
             # The revert misses a put in the delete's log entry, because both have the same time.
             self.is_inexact = max(put_times, default=self.point) > self.point
 

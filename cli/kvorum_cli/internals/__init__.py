@@ -15,7 +15,7 @@ from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END
 from kvorum._recipes.job_repair import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
-from kvorum._undo import removed_ttls
+from kvorum._undo import removed_ttls, snapshots
 from kvorum._undo.reach import undo_since
 from kvorum._undo.sources import revision_hint
 
@@ -28,6 +28,7 @@ __all__ = [
     "InvalidArchive",
     "JobState",
     "apply_txn",
+    "before_prepared_deletes",
     "delete_atomically",
     "readable_point",
     "records_ttls",
@@ -40,6 +41,11 @@ __all__ = [
 async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
     timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
     return await timeline.readable_point(point)
+
+
+async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
+    timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
+    return await snapshots.before_prepared_deletes(timeline, point)
 
 
 def records_ttls(client: AsyncClient) -> bool:

@@ -165,11 +165,8 @@ class Timeline:
 
     async def restore_point(self) -> int | datetime:
         """Return a point after all earlier writes and before all later ones."""
-        # A group may apply and date its part of a transaction after the commit has returned. `now`
-        # waits for these parts, so it must precede the reading of the clocks.
-        revisions = await self.now()
         if len(self.groups) == 1:
-            return revisions[self.groups[0]]
+            return (await self.now())[self.groups[0]]
         clocks = [result.now_us for result in (await self.query_time(0)).values()]
         # Wait until the slowest clock has passed the result, so that later writes get later times.
         await asyncio.sleep((max(clocks) - min(clocks) + 1) / 1e6)

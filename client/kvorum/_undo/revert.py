@@ -38,6 +38,7 @@ from kvorum._undo.sources import SourceTarget, read_source
 from kvorum._undo.target import point_of, preceding, reject_unix_time
 from kvorum_proto.command_pb2 import CommandBatch
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
+from kvorum_proto.times import RelativeTime
 
 READ_KEYS_MAX = 64
 """The number of keys that are read concurrently. It is low, because the values may be large."""
@@ -192,7 +193,9 @@ class RevertMethods(KeyValue):
                 if before is not None:
                     point = await preceding(timeline, point)
                 plan = Revert(self._caller, point)
-                wanted = await past(timeline, point)
+                # `before` names a change, so it follows the order of the history. An age does not.
+                with_prepared = before is None or isinstance(point, RelativeTime)
+                wanted = await past(timeline, point, with_prepared=with_prepared)
                 current = await present(timeline)
                 ttls = RemovedTtls(timeline, await timeline.at(point)) if with_ttl else None
                 await plan._fill(differences(wanted, current, selection, ttls), table, diff)

@@ -16,7 +16,7 @@ from kvorum._kv.timeline import Revisions, Timeline, item_at
 from kvorum._types import Item
 from kvorum._undo.target import lower_bound
 from kvorum_proto.command_pb2 import HistoryEvent, Query
-from kvorum_proto.times import to_microseconds
+from kvorum_proto.times import from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 Later = dict[bytes, tuple[int, int]]
@@ -36,36 +36,36 @@ async def present(timeline: Timeline) -> AsyncIterator[Item]:
     return _items(timeline, cut, await _completion(timeline, floor, cut, ceiling, math.inf))
 
 
-async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]:
-    """Return an iterator over the items at `point`."""
+async def past(
+    timeline: Timeline, point: int | datetime, *, with_prepared: bool = True
+) -> AsyncIterator[Item]:
+    """Return an iterator over the items at `point`.
+
+    A group may apply and date its part of a transaction after the commit has returned. With
+    `with_prepared`, a time therefore also includes each committed transaction whose writes to the
+    range were all prepared before that time.
+    """
     cut = await timeline.at(point)
-    if isinstance(point, int) and not timeline.range_end:
-        return _version(timeline, point)
+    if isinstance(point, int):
+        return _items(timeline, cut, {}) if timeline.range_end else _version(timeline, point)
+    time_us = to_microseconds(point)
+    prepared = await _prepared_before(timeline, cut, time_us) if with_prepared else set()
     # A single group applies its part of a transaction in one revision.
-    if isinstance(point, int) or len(cut) == 1:
+    may_split = len(cut) > 1
+    if not may_split and not prepared:
         return _items(timeline, cut, {})
     await timeline.now()  # waits for committed transactions
-    time_us = to_microseconds(point)
     # The cut can split only a transaction that had started by `point`, on any leader's clock. The
     # last write of such a transaction is a group's `ceiling`, and the earliest start gives `floor`.
     earliest_us = time_us
     latest_us = time_us + CLOCK_SKEW_US_MAX
     ceiling = Revisions()
-    # An outage can delay the rest of a transaction indefinitely, so the nodes search up to now.
-    for group, revision in cut.items():
-        async for change in timeline.changes(
-            group,
-            after=revision,
-            keys_only=True,
-            transactions_only=True,
-            started_until_us=latest_us,
-        ):
-            if _started_us(change) <= latest_us:  # a node may ignore `started_until_us`
-                earliest_us = min(earliest_us, change.author.started_us)
-                ceiling.setdefault(group, change.item.mod_revision)
+    async for group, change in _late_writes(timeline, cut, latest_us):
+        earliest_us = min(earliest_us, change.author.started_us)
+        ceiling.setdefault(group, change.item.mod_revision)
     if not ceiling:
         return _items(timeline, cut, {})
-    results = await timeline.query_time(earliest_us - CLOCK_SKEW_US_MAX)
+    results = await timeline.query_time(earliest_us - CLOCK_SKEW_US_MAX) if may_split else {}
     floor = {group: lower_bound(result) for group, result in results.items()}
     if not all(floor.values()):
         raise Compacted(
@@ -73,7 +73,55 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
             "been compacted; choose a later time",
             0,
         )
-    return _items(timeline, cut, await _completion(timeline, floor, cut, ceiling, latest_us))
+    later = await _completion(timeline, floor, cut, ceiling, latest_us, prepared)
+    return _items(timeline, cut, later)
+
+
+async def before_prepared_deletes(timeline: Timeline, point: datetime) -> datetime:
+    """Return the last time up to `point` at which `past` counts no later delete as prepared."""
+    time_us = to_microseconds(point)
+    cut = await timeline.at(point)
+    prepared_us: dict[bytes, int] = {}
+    async for _, change in _late_writes(timeline, cut, time_us + CLOCK_SKEW_US_MAX):
+        if not change.item.version:
+            number = change.author.transaction
+            prepared_us[number] = max(prepared_us.get(number, 0), change.author.started_us)
+    return from_microseconds(min([time_us, *prepared_us.values()]))
+
+
+async def _prepared_before(timeline: Timeline, cut: Revisions, time_us: int) -> set[bytes]:
+    """Return the transactions whose writes after `cut` were all prepared before `time_us`."""
+    if len((await timeline.caller.table("revert", timeline.timeout)).groups) == 1:
+        return set()  # with one partition, every transaction commits in one step
+    await timeline.now()  # waits for committed transactions
+    prepared = set()
+    applied_us = time_us
+    async for _, change in _late_writes(timeline, cut, time_us):
+        prepared.add(change.author.transaction)
+        applied_us = max(applied_us, change.time_us)
+    if prepared:
+        # Another group may have prepared its part much later, even after the wait above, but not
+        # after any part was applied.
+        await timeline.now()
+        async for _, change in _late_writes(timeline, cut, applied_us + CLOCK_SKEW_US_MAX):
+            if change.author.started_us >= time_us:
+                prepared.discard(change.author.transaction)
+    return prepared
+
+
+async def _late_writes(
+    timeline: Timeline, cut: Revisions, until_us: int
+) -> AsyncIterator[tuple[int, HistoryEvent]]:
+    """Yield each group's writes after `cut`, newest first, of the transactions that may have
+    started in that group by `until_us`.
+    """
+    # An outage can delay the rest of a transaction indefinitely, so the nodes search up to now.
+    for group, revision in cut.items():
+        async for change in timeline.changes(
+            group, after=revision, keys_only=True, transactions_only=True, started_until_us=until_us
+        ):
+            if _started_us(change) <= until_us:  # a node may ignore `started_until_us`
+                yield group, change
 
 
 def _started_us(change: HistoryEvent) -> int:
@@ -87,15 +135,20 @@ def _started_us(change: HistoryEvent) -> int:
 
 
 async def _completion(
-    timeline: Timeline, floor: Revisions, cut: Revisions, ceiling: Revisions, latest_us: float
+    timeline: Timeline,
+    floor: Revisions,
+    cut: Revisions,
+    ceiling: Revisions,
+    latest_us: float,
+    prepared: Iterable[bytes] = (),
 ) -> Later:
-    """Return the writes that complete the transactions that `cut` splits.
+    """Return the writes that complete the transactions that `cut` splits, and those `prepared`.
 
     These transactions wrote between `floor` and `ceiling`, and have started by `latest_us`.
     """
     # A *unit* is included as a whole. It is identified by a transaction's id or, for a write
     # outside a transaction, by its *position*: the group and the revision.
-    included: set[object] = set()
+    included: set[object] = set(prepared)
     # The unit, key and position of each write after the cut, newest first within each group.
     writes: list[tuple[object, bytes, tuple[int, int]]] = []
     changes = partial(timeline.changes, keys_only=True)

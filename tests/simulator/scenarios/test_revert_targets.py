@@ -3,12 +3,15 @@
 import asyncio
 import io
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from kvorum import Compacted, DeleteRange, DiskFull, FutureRevision, SeveralPartitions
+from kvorum._io.transaction_ids import new_identity
 from kvorum._operations import RESERVED, RecipeKey
+from kvorum._transactions.coordinator import Coordinator
+from kvorum._transactions.round import send_round
 from kvorum._transactions.spanning import DELETED_KEYS_MAX
 from kvorum._undo import review as revert_review
 from kvorum._undo import target as revert_target
@@ -16,8 +19,15 @@ from kvorum_cli.commands.importing import Spool, Writer
 from kvorum_cli.commands.key_files import FileEntry
 from kvorum_cli.commands.kv import _delete_range
 from kvorum_cli.commands.undo_hint import UndoHint
+from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.levels import TIMELINE_LEVEL
-from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
+from tests.simulator.scenarios.process_cluster import (
+    QUIET_CONFIG,
+    quiet_cluster,
+    run_client,
+    run_processes,
+)
 
 
 @pytest.mark.parametrize("level", [5, 0])
@@ -160,17 +170,77 @@ def test_restore_point_before_the_first_write_is_accepted_but_an_earlier_time_is
 
 
 @pytest.mark.parametrize("protocol", ["2pc", "3pc"])
-def test_restore_point_follows_a_transaction_that_is_acknowledged_but_not_applied(protocol):
+def test_time_after_a_commit_includes_the_transaction_but_before_excludes_it(protocol):
     async def program(process):
         async with process.client() as kv:
+            await kv.put("other", "")
             for number in range(12):
+                key = f"orders/{number}"
                 async with kv.transaction(protocol=protocol) as transaction:
                     transaction.put(f"audit/{number}", "")
-                    transaction.put(f"orders/{number}", "")
+                    transaction.put(key, "")
+                now = datetime.fromtimestamp(node.wall_offset + node.clock(), UTC)
                 point = await kv.restore_point(prefix="orders/")
-                assert not (await kv.revert(prefix="orders/", to=point)).writes
+                (event,) = await kv.history(key)
+                for keys in ({"prefix": "orders/"}, {"key": key}):
+                    assert not (await kv.revert(**keys, to=now)).writes
+                    assert not (await kv.revert(**keys, to=point)).writes
+                    assert (await kv.revert(**keys, before=event.time, dry_run=True)).deleted == 1
 
-    run_processes(program, partitions=4)
+    with quiet_cluster(partitions=4) as setup:
+        (node,) = setup.cluster.members
+        setup.enter(program).start()
+
+
+async def commit_steps(kv, value):
+    """Write `value` (None deletes) to keys under "a/" in two groups, with the primary in a third.
+
+    Yield after each prepare and after the commit.
+    """
+    keys = {(await kv.partition_of(f"a/{n}")).group: b"a/%d" % n for n in range(20)}
+    parts = {group: TransactionPart() for group in (1, 2, 3)}
+    parts[1].writes.add().delete.key = keys[1]  # the key is absent, so the history has no change
+    for group in (2, 3):
+        write = parts[group].writes.add()
+        if value is None:
+            write.delete.key = keys[group]
+        else:
+            write.put.key, write.put.value = keys[group], value
+    identity = await new_identity(kv._caller, 1, asyncio.get_running_loop().time() + 60)
+    coordinator = Coordinator(identity, parts)
+    while messages := coordinator.messages():
+        responses = {}
+        for group, message in messages.items():
+            responses |= await send_round(kv._caller, {group: message}, 5)
+            yield
+        coordinator.answered(responses)
+
+
+def test_restore_point_ignores_locks_and_excludes_a_partly_prepared_transaction():
+    async def program(process):
+        async with process.client() as kv:
+            points = []
+            async for _ in commit_steps(kv, b""):
+                points.append(await kv.restore_point(prefix="a/", timeout=1))
+                await asyncio.sleep(CLOCK_SKEW_US_MAX / 1e6 + 1)
+            plans = [await kv.revert(prefix="a/", to=point, dry_run=True) for point in points]
+            assert [plan.deleted for plan in plans] == [2, 0, 0]
+
+    config = replace(QUIET_CONFIG, transaction_patience_ms=30_000)
+    run_processes(program, partitions=3, config=config)
+
+
+def test_undo_hint_precedes_a_delete_whose_primary_changed_nothing():
+    async def program(kv):
+        hint = UndoHint(b"a/")
+        for value in (b"", None):
+            await hint.prepare(kv)
+            async for _ in commit_steps(kv, value):
+                pass
+        await hint.advance_to_delete(kv)
+        assert (await kv.revert(prefix="a/", to=hint.point)).restored == 2
+
+    run_client(program, partitions=3)
 
 
 def test_restore_point_before_the_first_write_of_a_partition_reverts_a_single_key():
