@@ -175,7 +175,8 @@ def waiting_frame() -> FrameType | None:
     # Python 3.11 can deadlock if a garbage collection starts in `_current_frames` (gh-106883).
     was_enabled = gc.isenabled()
     try:
-        gc.disable()
+        if was_enabled:  # otherwise, this could undo the `enable` of a concurrent call
+            gc.disable()
         running = sys._current_frames().get(call.thread_id)
     finally:
         if was_enabled:
