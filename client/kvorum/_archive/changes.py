@@ -2,7 +2,7 @@
 
 import sqlite3
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from kvorum._archive.leases import Leases, Origin, decode_lease
@@ -12,6 +12,7 @@ from kvorum_proto.wire.backup_file import encode_item
 
 Record = tuple[bytes, int, bytes]
 """A key, its lease, and the encoded item. The item is empty if the key was deleted."""
+KeyFilter = Callable[[bytes], bool]
 
 # `part` is the number of a partition. `start` and `size` locate the encoded item in a separate
 # file. `txn` is the id of the change's transaction, and is empty for other writes.
@@ -46,9 +47,19 @@ class SelectedChanges:
     In each of `groups`, the time selects a revision between `floor` and `cut`, so that a wrong
     clock has a bounded effect. Revisions above `through` are ignored. See `SegmentGroup` in
     `kvorum_proto/archive.proto` for these bounds.
+
+    With `history_of`, the state follows the history of the keys that this filter accepts, and is
+    valid only for them: a transaction counts from its first write to one of these keys.
     """
 
-    def __init__(self, groups: Sequence[SegmentGroup], time_us: int, scratch: Path | None) -> None:
+    def __init__(
+        self,
+        groups: Sequence[SegmentGroup],
+        time_us: int,
+        scratch: Path | None,
+        history_of: KeyFilter | None = None,
+    ) -> None:
+        self._history_of = history_of
         self._groups = groups
         self._time_us = time_us
         self._late_groups: set[int] = set()
@@ -96,10 +107,13 @@ class SelectedChanges:
                 numbers = item.create_revision, revision, item.version, lease
                 size = self._items.write(encode_item(key, item.value, *numbers))
             self._count += 1
-            rows.append((self._count, group, key, lease, start, size, change.author.transaction))
+            transaction = change.author.transaction
+            if transaction and self._history_of and not self._history_of(key):
+                transaction = b""
+            rows.append((self._count, group, key, lease, start, size, transaction))
             start += size
             if revision > floor:
-                self._note_if_late(group, change)
+                self._note_if_late(group, change, transaction)
             if change.leases.ttl_ms:
                 self.leases.describe_recorded(group, lease, change.leases, self._origin(group))
         self._db.executemany("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
@@ -107,8 +121,7 @@ class SelectedChanges:
     def _origin(self, group: int) -> Origin:
         return Origin.LATER if group in self._late_groups else Origin.EARLIER
 
-    def _note_if_late(self, group: int, change: HistoryEvent) -> None:
-        author = change.author
+    def _note_if_late(self, group: int, change: HistoryEvent, transaction: bytes) -> None:
         revision = change.item.mod_revision
         bounds = self._groups[group - 1]
         is_in_cut = revision <= bounds.cut
@@ -118,11 +131,10 @@ class SelectedChanges:
         if not is_late:
             return
         self._late_groups.add(group)
-        unit: bytes | str = f"{group} {revision}"
+        unit = transaction or f"{group} {revision}"
         prepared_us = None
-        if author.transaction:
-            unit = author.transaction
-            prepared_us = author.started_us or change.time_us
+        if transaction and not self._history_of:
+            prepared_us = change.author.started_us or change.time_us
         row = self._count, change.item.key, unit, prepared_us, is_in_cut
         self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?)", row)
 

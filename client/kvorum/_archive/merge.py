@@ -12,7 +12,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import BinaryIO
 
-from kvorum._archive.changes import Record, SelectedChanges
+from kvorum._archive.changes import KeyFilter, Record, SelectedChanges
 from kvorum._archive.errors import ArchiveIOError
 from kvorum._archive.leases import Leases, Origin
 from kvorum._archive.objects import Archive, Show, show_nothing
@@ -48,6 +48,8 @@ class Merge:
     time_us: int
     scratch: Path | None = None
     show: Show = show_nothing
+    history_of: KeyFilter | None = None
+    """See `SelectedChanges`."""
 
     def write(self, file: BinaryIO, warn: Callable[[str], None]) -> None:
         """Write the backup. `warn` reports uncertain TTLs, and the use of an earlier base."""
@@ -78,7 +80,9 @@ class Merge:
             for stored in self.target.groups
         ]
         with (
-            closing(SelectedChanges(bounds, self.time_us, self.scratch)) as changes,
+            closing(
+                SelectedChanges(bounds, self.time_us, self.scratch, self.history_of)
+            ) as changes,
             tempfile.TemporaryFile(dir=self.scratch) as spool,
         ):
             catalogs = self._collect(base, changes)

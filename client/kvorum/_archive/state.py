@@ -9,6 +9,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO
 
+from kvorum._archive.changes import KeyFilter
 from kvorum._archive.lookup import locate
 from kvorum._archive.merge import Merge, scratch_errors
 from kvorum._archive.objects import Show, revision_max, show_nothing
@@ -36,10 +37,11 @@ def archived_state(
     warn: Callable[[str], None],
     scratch: Path | None = None,
     show: Show = show_nothing,
+    history_of: KeyFilter | None = None,
 ) -> Iterator[ArchivedState]:
     """Yield the state at `to`, or the latest, in a temporary file in the directory `scratch`.
 
-    See `Merge.write` for `warn`.
+    See `Merge.write` for `warn`, and `SelectedChanges` for `history_of`.
     """
     time_us = None if to is None else to_microseconds(to)
     index, target = locate(location, time_us)
@@ -51,7 +53,7 @@ def archived_state(
         # After a successful write, `kept` takes over the file for the caller's block.
         with scratch_errors(scratch), ExitStack() as stack:
             file = stack.enter_context(tempfile.TemporaryFile(dir=scratch))
-            Merge(archive, target, time_us, scratch, show).write(file, warn)
+            Merge(archive, target, time_us, scratch, show, history_of).write(file, warn)
             kept.push(stack.pop_all())
         file.seek(0)
         time = from_microseconds(time_us)

@@ -7,7 +7,7 @@ import asyncio
 import inspect
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from functools import partial
 from typing import BinaryIO, NamedTuple, TypeAlias
@@ -19,7 +19,8 @@ from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import RevertSelection
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.threads import in_daemon_thread
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 ReadProgress: TypeAlias = Callable[[str, int, int | None], object]
 
@@ -72,30 +73,34 @@ def _is_archive(location: str) -> bool:
     return is_archive(location)
 
 
-def _changes_at(
-    location: str, time_us: int, selection: RevertSelection, namespace: bytes
-) -> list[HistoryEvent]:
-    """Return the archived changes of the selected keys that have exactly the time `time_us`."""
+def _changes(
+    location: str, matches: Callable[[bytes], bool], since_us: int, until_us: int
+) -> Iterator[HistoryEvent]:
+    """Yield the archived changes of the matching keys between two inclusive times."""
     from kvorum._archive.change_search import ChangeSearch
     from kvorum._archive.lookup import locate
 
-    def matches(key: bytes) -> bool:
-        return key.startswith(namespace + selection.stem) and key[len(namespace) :] in selection
-
-    index, target = locate(location, time_us)
+    index, target = locate(location, until_us)
     # After a temporary read error, the restore would apply changes that this search has skipped.
     required = range(target.base.first_segment, target.number + 1)
-    changes = []
-    for batch in ChangeSearch(index, matches, time_us, time_us, required).batches():
-        changes += [change for _, change in batch.changes if change.time_us == time_us]
-    return changes
+    for batch in ChangeSearch(index, matches, since_us, until_us, required).batches():
+        yield from (change for _, change in batch.changes if since_us <= change.time_us <= until_us)
 
 
-def _preceding(time_us: int, changes: list[HistoryEvent]) -> datetime:
-    """Return the last time whose state lacks `changes`, which have the time `time_us`."""
-    # An archived state includes a transaction as soon as all its parts are prepared.
-    prepared = (change.author.started_us for change in changes if change.author.started_us)
-    return from_microseconds(min([time_us, *prepared]) - 1)
+def _preceding(location: str, matches: Callable[[bytes], bool], time_us: int) -> datetime:
+    """Like `target.preceding`, for the matching keys of an archive."""
+    named = {
+        change.author.transaction: change.author.started_us
+        for change in _changes(location, matches, time_us, time_us)
+        if change.author.transaction
+    }
+    first_us = time_us
+    if named:
+        started_us = min(time_us, *named.values()) - CLOCK_SKEW_US_MAX
+        for change in _changes(location, matches, started_us, time_us):
+            if change.author.transaction in named:
+                first_us = min(first_us, change.time_us)
+    return from_microseconds(first_us - 1)
 
 
 async def _read_archive(
@@ -117,19 +122,26 @@ async def _read_archive(
         if progress is not None:
             loop.call_soon_threadsafe(updates.put_nowait, partial(progress, activity, done, total))
 
+    def matches(key: bytes) -> bool:
+        namespace = caller.name_prefix
+        return key.startswith(namespace + selection.stem) and key[len(namespace) :] in selection
+
     def read() -> BackupState:
         from kvorum._archive.state import archived_state
 
         warnings: list[str] = []
         to = point
         time_us = to_microseconds(point)
-        find_changes = partial(_changes_at, location, time_us, selection, caller.name_prefix)
-        if target.is_before:
-            to = _preceding(time_us, find_changes())
-        elif target.is_preview and find_changes():
+        history_of = None
+        if target.is_before and not isinstance(point, RelativeTime):  # an age names no change
+            to = _preceding(location, matches, time_us)
+            history_of = matches
+        elif target.is_preview and list(_changes(location, matches, time_us, time_us)):
             text = from_microseconds(time_us).isoformat()
             warnings.append(f"the target includes the change at {text}; --before {text} undoes it")
-        with archived_state(location, to, warnings.append, show=show) as state:
+        with archived_state(
+            location, to, warnings.append, show=show, history_of=history_of
+        ) as state:
             reader = BackupSelector(state.file, selection, caller.name_prefix)
             for offset in reader.read():
                 show("selecting keys", offset, None)

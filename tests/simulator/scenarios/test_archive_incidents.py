@@ -513,3 +513,29 @@ def test_last_save_that_times_out_in_a_cancelled_task_warns(run):
         ]
 
     run(program)
+
+
+@pytest.mark.parametrize("protocol", ["2pc", "3pc"])
+def test_revert_before_concurrent_transactions_follows_the_history(tmp_path, protocol):
+    async def main(kv):
+        async def write(number):
+            await asyncio.sleep(number / 3000)
+            async with kv.transaction(protocol=protocol) as transaction:
+                transaction.put(f"audit/{number}", "")
+                transaction.put(f"orders/{number}", "")
+
+        site = Site(kv, tmp_path / "archive")
+        await kv.put("orders/old", "")
+        await save(site)
+        await asyncio.gather(*map(write, range(12)))
+        await save(site)
+        events = await kv.history(prefix="orders/", limit=12)
+        for time in sorted({event.time for event in events}):
+            later = {event.key for event in events if event.time >= time}
+            for source in (None, site.root):
+                plan = await kv.revert(
+                    prefix="orders/", from_backup=source, before=time, dry_run=True
+                )
+                assert {step.key for step in plan.steps()} == later
+
+    SimulatedSite(1, partitions=4).run(main)

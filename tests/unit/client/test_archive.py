@@ -19,8 +19,7 @@ from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import Damaged, DirectoryStore
 from kvorum._archive.tail import NewBase, Tail, append
 from kvorum._archive.upkeep import DAY_US, inherited_keep_us
-from kvorum._undo.selection import RevertSelection
-from kvorum._undo.sources import _changes_at
+from kvorum._undo.sources import _changes
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
@@ -98,10 +97,9 @@ def test_history_warns_if_all_segments_of_the_first_run_are_damaged(tmp_path):
 
 def test_search_for_the_change_to_undo_skips_only_damage_after_its_time(tmp_path):
     location = archive_of(tmp_path, [(10, 10), (20, 20)]).location  # segment 2 lacks its change
-    selection = RevertSelection("k", None, everything=False, match=None, exclude=None, only=None)
-    assert _changes_at(location, 10 * SECOND, selection, b"") == []
+    assert list(_changes(location, bool, 10 * SECOND, 10 * SECOND)) == []
     with pytest.raises(Damaged, match="lacks revisions"):
-        _changes_at(location, 15 * SECOND, selection, b"")
+        list(_changes(location, bool, 15 * SECOND, 15 * SECOND))
 
 
 @pytest.mark.parametrize("error", [-900, 900])
