@@ -210,13 +210,18 @@ def calling_scope() -> object:
     return current_owner()
 
 
-def calling_exit_stack() -> object:
-    """Return an object that identifies the `ExitStack` that called the SDK, or else None."""
+def calling_frame() -> FrameType | None:
+    """Return the frame that called the SDK, or None in a task that runs only an SDK call."""
     frame: FrameType | None = waiting_frame() or sys._getframe(1)
     while frame is not None and not is_in_sdk(frame):  # such as a signal handler's frames
         frame = frame.f_back
     while frame is not None and is_in_sdk(frame):
         frame = _parent(frame)
+    return frame
+
+
+def exit_stack_of(frame: FrameType | None) -> object:
+    """Return an object that identifies the `ExitStack` that runs in `frame`, or else None."""
     if frame is None or _module_of(frame) != "contextlib":
         return None
     # The stack itself is unsuitable, because `pop_all` moves the callbacks to a new stack.

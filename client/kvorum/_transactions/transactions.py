@@ -54,7 +54,7 @@ from kvorum._errors import (
 from kvorum._interrupts import is_interrupt
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.loop_thread import current_owner
-from kvorum._io.owner import calling_exit_stack, calling_scope
+from kvorum._io.owner import calling_frame, calling_scope, exit_stack_of
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
 from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
@@ -173,9 +173,9 @@ class Transaction:
         self._write_count = 0
         self._opener: object = None
         """The thread or task that entered the outermost block; None outside that block."""
-        self._nested_blocks: list[tuple[object, int]] = []
-        """The `calling_exit_stack` or else the `calling_scope` of every other open block, and its
-        initial `_write_count`.
+        self._nested_blocks: list[tuple[FrameType | None, object, int]] = []
+        """For every other open block: its `calling_frame` and `calling_scope`, or None and its
+        `ExitStack`, followed by its initial `_write_count`.
         """
         self._nested_error: BaseException | None = None
         """The error that left the writes of a nested block incomplete."""
@@ -582,9 +582,11 @@ class Transaction:
     async def __aenter__(self) -> Self:
         self._check_open()
         if self._is_entered:
-            stack = calling_exit_stack()
-            scope = calling_scope() if stack is None else stack
-            self._nested_blocks.append((scope, self._write_count))
+            frame = calling_frame()
+            if (stack := exit_stack_of(frame)) is None:
+                self._nested_blocks.append((frame, calling_scope(), self._write_count))
+            else:
+                self._nested_blocks.append((None, stack, self._write_count))
         else:
             self._opener = current_owner()
         self._is_entered = True
@@ -630,9 +632,13 @@ class Transaction:
     def _exit_nested(self, error: BaseException | None) -> bool:
         """End the caller's nested block. Return False if the caller exits the outermost block."""
         # A block in another task or in a generator can outlive the blocks that were entered first.
-        stack, scope = calling_exit_stack(), calling_scope()
-        scopes = [other for other, _ in self._nested_blocks]
-        own = [i for i, other in enumerate(scopes) if other is stack]
+        frame = calling_frame()
+        stack, scope = exit_stack_of(frame), calling_scope()
+        frames, scopes, _ = zip(*self._nested_blocks, strict=True)
+        # A `with` statement exits in the frame that entered it. Its scope can differ, because
+        # Python omits some outer frames while it resumes a coroutine with an exception.
+        own = [i for i, other in enumerate(frames) if frame is not None and other is frame]
+        own = own or [i for i, other in enumerate(scopes) if other is stack]
         # After `ExitStack.push`, a stack exits a block that it has not entered.
         own = own or [i for i, other in enumerate(scopes) if other is scope]
         # A generator, such as a FastAPI dependency, can exit its block in any thread or task.
@@ -642,7 +648,7 @@ class Transaction:
             may_be_opener |= all(isinstance(other, (FrameType, type(stack))) for other in scopes)
         if not own and may_be_opener and not self._is_over:
             return False
-        _, write_count = self._nested_blocks.pop(own[-1] if own else -1)
+        _, _, write_count = self._nested_blocks.pop(own[-1] if own else -1)
         has_failed = error is not None and not isinstance(error, GeneratorExit)
         if has_failed and write_count < self._write_count and not self._is_over:
             self._nested_error = error

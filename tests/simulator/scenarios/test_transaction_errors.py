@@ -306,3 +306,35 @@ def test_outermost_exit_stack_that_closes_in_another_task_decides_the_outcome(fa
         assert (await kv.get("k") is None) == fails
 
     run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("is_caught_inside", [False, True])
+def test_nested_block_that_an_exception_resumes_does_not_decide_the_outcome(is_caught_inside):
+    async def fail():
+        raise KeyError
+
+    async def nest(t):
+        async with t:
+            with suppress(KeyError) if is_caught_inside else nullcontext():
+                await asyncio.create_task(fail())
+
+    class Request:
+        def __init__(self, t):
+            self.t = t
+
+        def __await__(self):
+            return nest(self.t).__await__()
+
+    async def responses(t):
+        yield await Request(t)
+
+    async def program(kv):
+        async with kv.transaction() as t:
+            t.put("k", "")
+            with suppress(KeyError):
+                async for _ in responses(t):
+                    pass
+            assert await kv.get("k") is None
+        assert await kv.get("k") is not None
+
+    run_client(program, partitions=1)
