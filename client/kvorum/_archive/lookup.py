@@ -4,6 +4,7 @@ import importlib.util
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
 from itertools import pairwise
 from pathlib import Path
 from typing import NoReturn
@@ -15,6 +16,7 @@ from kvorum._archive.tail import IDLE_US
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.times import from_microseconds
 from kvorum_proto.user_files import expand_home
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 CLUSTER = re.compile("[0-9a-f]{32}")
 RUN = re.compile(r"(?P<folder>(.*/)?[0-9a-f]{32})/run-(?P<start>[0-9]{1,12})/?")
@@ -197,6 +199,31 @@ class Index:
                 "as the archive (every run except run-1 was saved after a clock was set back)"
             )
         return found
+
+    def with_neighbors(self, header: SegmentHeader, time_us: int) -> SegmentHeader:
+        """Return one header for the segment `header` and the adjacent segments near `time_us`.
+
+        A segment is dated by the median of the leaders' clocks, but a change by its own leader's
+        clock. A change with the time `time_us` may therefore be in any of these segments.
+        """
+        first = last = header
+        while first.since_us > time_us - CLOCK_SKEW_US_MAX and (other := self._neighbor(first, -1)):
+            first = other
+        while last.time_us < time_us + CLOCK_SKEW_US_MAX and (other := self._neighbor(last, 1)):
+            last = other
+        joined = deepcopy(last)
+        joined.base.CopyFrom(first.base)
+        for bounds, earliest in zip(joined.groups, first.groups, strict=True):
+            bounds.floor = earliest.floor
+        return joined
+
+    def _neighbor(self, header: SegmentHeader, step: int) -> SegmentHeader | None:
+        """Return the adjacent segment, unless it is damaged or expired, or either one has a gap."""
+        segment = self.archive.first_readable([header.number + step])
+        if segment is None or segment.header.base.first_segment < self.newest.oldest_segment:
+            return None
+        has_gap = any(one.since_us == one.time_us for one in (header, segment.header))
+        return None if has_gap else segment.header
 
     def _runs(self) -> list[tuple[SegmentHeader, list[int]]]:
         """Return each run's last undamaged segment and its numbers, in the order of writing."""

@@ -47,6 +47,8 @@ def archived_state(
     index, target = locate(location, time_us)
     if not time_us:
         time_us = target.time_us
+    if history_of:
+        target = index.with_neighbors(target, time_us)
     archive = index.archive
     with ExitStack() as kept:
         # After a failed write, closing the file fails too, so that must happen in `scratch_errors`.

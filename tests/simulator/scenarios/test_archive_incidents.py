@@ -539,3 +539,28 @@ def test_revert_before_concurrent_transactions_follows_the_history(tmp_path, pro
                 assert {step.key for step in plan.steps()} == later
 
     SimulatedSite(1, partitions=4).run(main)
+
+
+@pytest.mark.parametrize("error", [-0.2, 0.2])
+def test_revert_before_a_change_that_is_dated_in_another_segment_follows_the_history(run, error):
+    async def program(cluster, site):
+        kv = site.kv
+        cluster.store_delay = 0.0001
+        follower = await site.follower()
+        await kv.put("other", "")
+        await asyncio.sleep(1)
+        await follower.step()
+        cluster.set_leader_error(error)
+        await kv.put("k", "good")
+        await kv.put("k", "bad")
+        cluster.set_leader_error(0)
+        await follower.step()
+        await follower.renew_base()
+        await asyncio.sleep(1)
+        await kv.delete("k")
+        await follower.step()
+        _, mistake = await kv.history("k", limit=2)
+        await kv.revert("k", from_backup=site.root, before=mistake.time)
+        assert (await kv.get("k")).value == b"good"
+
+    run(program)
