@@ -319,6 +319,7 @@ def _is_generator(frame: FrameType) -> bool:
 def _parent(frame: FrameType) -> FrameType | None:
     """Return the calling frame, but not that of an event loop, which all its tasks share."""
     parent = frame.f_back
-    if parent is not None and frame.f_code.co_flags & CO_COROUTINE:
-        return parent if parent.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) else None
+    async_flags = CO_COROUTINE | CO_ASYNC_GENERATOR
+    if parent is not None and frame.f_code.co_flags & async_flags:
+        return parent if parent.f_code.co_flags & async_flags else None
     return parent

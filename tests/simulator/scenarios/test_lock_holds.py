@@ -327,3 +327,32 @@ def test_block_releases_an_acquisition_of_a_child_that_follows_a_failed_try():
         assert not await lock.locked()
 
     run_client(program, partitions=1)
+
+
+def test_tasks_do_not_own_a_lock_through_the_generator_that_runs_their_loop():
+    async def fail():
+        raise KeyError
+
+    async def acquire(lock):
+        with pytest.raises(KeyError):
+            await asyncio.create_task(fail())
+        return await lock.try_acquire()
+
+    async def acquire_in_expression(lock):
+        # After the exception, the expression's parent frame is that of the event loop.
+        results = (await acquire(lock) for _ in range(1))
+        async for result in results:
+            acquired.append(result)
+
+    async def program(kv):
+        lock = kv.lock("l", reentrant=True)
+        for _ in range(2):
+            await asyncio.create_task(acquire_in_expression(lock))
+        await lock.release()
+
+    def run():
+        yield run_client(program, partitions=1)
+
+    acquired = []
+    list(run())
+    assert acquired == [True, False]
