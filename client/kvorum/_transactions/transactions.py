@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from operator import index
 from types import FrameType, TracebackType
-from typing import Literal, Self, SupportsIndex, TypeAlias, TypeVar
+from typing import Literal, NamedTuple, Self, SupportsIndex, TypeAlias, TypeVar
 
 from kvorum._blocking import (
     Blocking,
@@ -120,6 +120,14 @@ COORDINATORS: dict[Protocol, type[Coordinator] | type[ThreePhaseCoordinator]] = 
 }
 
 
+class _NestedBlock(NamedTuple):
+    frame: FrameType | None
+    """The `calling_frame` at the entry, or None if an `ExitStack` entered the block."""
+    scope: object
+    """That `ExitStack`, or else the `calling_scope`."""
+    initial_write_count: int
+
+
 @traced("transaction.", "_caller", _end="transaction.commit")
 class Transaction:
     """A serializable transaction over keys in any partitions.
@@ -173,10 +181,7 @@ class Transaction:
         self._write_count = 0
         self._opener: object = None
         """The thread or task that entered the outermost block; None outside that block."""
-        self._nested_blocks: list[tuple[FrameType | None, object, int]] = []
-        """For every other open block: its `calling_frame` and `calling_scope`, or None and its
-        `ExitStack`, followed by its initial `_write_count`.
-        """
+        self._nested_blocks: list[_NestedBlock] = []
         self._nested_error: BaseException | None = None
         """The error that left the writes of a nested block incomplete."""
         self._warning: weakref.finalize[[], Transaction] | None = None
@@ -584,9 +589,9 @@ class Transaction:
         if self._is_entered:
             frame = calling_frame()
             if (stack := exit_stack_of(frame)) is None:
-                self._nested_blocks.append((frame, calling_scope(), self._write_count))
+                self._nested_blocks.append(_NestedBlock(frame, calling_scope(), self._write_count))
             else:
-                self._nested_blocks.append((None, stack, self._write_count))
+                self._nested_blocks.append(_NestedBlock(None, stack, self._write_count))
         else:
             self._opener = current_owner()
         self._is_entered = True
@@ -634,7 +639,8 @@ class Transaction:
         # A block in another task or in a generator can outlive the blocks that were entered first.
         frame = calling_frame()
         stack, scope = exit_stack_of(frame), calling_scope()
-        frames, scopes, _ = zip(*self._nested_blocks, strict=True)
+        frames = [block.frame for block in self._nested_blocks]
+        scopes = [block.scope for block in self._nested_blocks]
         # A `with` statement exits in the frame that entered it. Its scope can differ, because
         # Python omits some outer frames while it resumes a coroutine with an exception.
         own = [i for i, other in enumerate(frames) if frame is not None and other is frame]
@@ -648,9 +654,9 @@ class Transaction:
             may_be_opener |= all(isinstance(other, (FrameType, type(stack))) for other in scopes)
         if not own and may_be_opener and not self._is_over:
             return False
-        _, _, write_count = self._nested_blocks.pop(own[-1] if own else -1)
+        ended = self._nested_blocks.pop(own[-1] if own else -1)
         has_failed = error is not None and not isinstance(error, GeneratorExit)
-        if has_failed and write_count < self._write_count and not self._is_over:
+        if has_failed and ended.initial_write_count < self._write_count and not self._is_over:
             self._nested_error = error
         return True
 
