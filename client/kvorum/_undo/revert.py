@@ -234,7 +234,7 @@ class RevertMethods(KeyValue):
         A key that was changed after the preview is a conflict, and is never overwritten. If
         `plan.atomic` is true and `skip_conflicts` is false, a conflict prevents all writes.
         Otherwise the other keys are still written. After an error other than a conflict, it is safe
-        to call this method again, or to call `revert` with the same target. If the target was an
+        to call this method again, or to call `revert` with the same arguments. If the target was an
         age such as `"10m ago"`, pass `plan.time` instead, because that age now means a later time.
 
         Args:

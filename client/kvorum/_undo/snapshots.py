@@ -97,6 +97,10 @@ async def _prepared_before(timeline: Timeline, cut: Revisions, time_us: int) -> 
     prepared = set()
     applied_us = time_us
     async for _, change in _late_writes(timeline, cut, time_us):
+        if change.time_us == time_us + 1:
+            # `before` reports the instant before a write as its target. A revert to that target,
+            # as after an interruption, must undo the write too.
+            return set()
         prepared.add(change.author.transaction)
         applied_us = max(applied_us, change.time_us)
     if prepared:

@@ -185,7 +185,9 @@ def test_time_after_a_commit_includes_the_transaction_but_before_excludes_it(pro
                 for keys in ({"prefix": "orders/"}, {"key": key}):
                     assert not (await kv.revert(**keys, to=now)).writes
                     assert not (await kv.revert(**keys, to=point)).writes
-                    assert (await kv.revert(**keys, before=event.time, dry_run=True)).deleted == 1
+                    plan = await kv.revert(**keys, before=event.time, dry_run=True)
+                    assert plan.deleted == 1
+                    assert (await kv.revert(**keys, to=plan.time, dry_run=True)).deleted == 1
 
     with quiet_cluster(partitions=4) as setup:
         (node,) = setup.cluster.members
