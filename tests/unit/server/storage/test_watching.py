@@ -4,7 +4,7 @@ import dataclasses
 from dataclasses import dataclass
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from kvorum_proto.command_pb2 import COMPACTED, Submission
@@ -169,6 +169,15 @@ class Scenario:
 
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(scenario_steps=st.lists(steps, max_size=25))
+@example(  # the key expires in the fourth tick after the last step
+    scenario_steps=[
+        [Submission(lease_grant={"ttl_ms": 5})],
+        "settle",
+        [Submission(put={"key": b"a"})],
+        [Submission(put={"key": b"ab", "ttl_ms": 30})],
+        [Submission(put={"key": b"a"})],
+    ]
+)
 @pytest.mark.slow
 def test_every_watch_receives_history_once_and_in_order(
     scenario_steps: list[list[Submission] | ClientAction | str],
@@ -186,8 +195,13 @@ def test_every_watch_receives_history_once_and_in_order(
             cluster.settle()
         else:
             cluster.tick()
-    cluster.tick(4)
-    model = run.model()
+    # A tick can expire a key, and followers learn of that commit only with a later heartbeat.
+    while True:
+        revision = run.model().revision
+        cluster.tick(4)
+        model = run.model()
+        if model.revision == revision:
+            break
     for machine in (run.machine(on_follower=False), run.machine(on_follower=True)):
         machine.turn(BackpressureOff(1), BackpressureOff(2))
         machine.finish()
