@@ -73,7 +73,8 @@ ROTATION_SHARES = 8
 
 STARTED_AT = pytest.StashKey[float]()
 
-settings.register_profile("kvorum", deadline=None)
+settings.register_profile("random", deadline=None, derandomize=False)
+settings.register_profile("kvorum", deadline=None, derandomize=True)
 settings.load_profile("kvorum")
 
 
