@@ -20,7 +20,7 @@ import sys
 import threading
 import weakref
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
 from typing import (
@@ -325,7 +325,7 @@ class _Block:
     It ensures that `__aexit__` runs exactly once, even if a signal interrupts the statement.
     """
 
-    __slots__ = ("dropped", "has_entered", "has_left", "process", "twin_id")
+    __slots__ = ("aexit", "dropped", "has_entered", "has_left", "process", "twin_id")
 
     def __init__(self, twin: object) -> None:
         self.twin_id = id(twin)
@@ -335,6 +335,12 @@ class _Block:
         self.has_left = False
         self.dropped: weakref.ref[Any] | None = None
         """Keeps alive the weak reference whose callback exits the block (see `_Exit`)."""
+        self.aexit: Callable[..., Awaitable[bool | None]] | None = None
+        """The async object's `__aexit__`, as it was looked up before the entry."""
+
+    def is_entering(self, twin: object) -> bool:
+        """Return whether this block's statement is about to enter `twin`."""
+        return self.twin_id == id(twin) and self.dropped is not None and not self.has_entered
 
 
 _entering = threading.local()
@@ -356,7 +362,9 @@ async def _leave(
     block.dropped = None
     if block.process not in (None, current_process()):
         raise ClientClosed(INHERITED)
-    return await original.__aexit__(*error)
+    aexit = block.aexit or original.__aexit__
+    block.aexit = None  # `_entering` must not keep the async object alive
+    return await aexit(*error)
 
 
 async def _leave_without_with(
@@ -404,16 +412,21 @@ class BlockingContext(Blocking[C_co]):
 
     def __enter__(self) -> Self:
         block = getattr(_entering, "block", None)
-        if block is None or block.twin_id != id(self):
+        if block is None or not block.is_entering(self):
             block = _Block(self)  # entered without a `with` statement
 
         local = self._activate()
 
         def leave() -> Coroutine[Any, Any, bool | None]:
-            return local._original.__aexit__(*_interrupted())
+            return _leave(local._original, block, *_interrupted())
 
         async def enter(original: AbstractAsyncContextManager[Any]) -> Self:
+            # Like `async with`, look up the exit first: a transaction identifies its blocks by
+            # that lookup. A `Reopening` twin may exit another async object after a fork.
+            is_bound = block.dropped is not None and not isinstance(self, Reopening)
+            aexit = original.__aexit__ if is_bound else None
             entered = await original.__aenter__()
+            block.aexit = aexit
             if not self._has_owner or entered is original:
                 return self
             twin = type(self)(entered, local._thread)  # a lock returned a copy for this block

@@ -24,7 +24,7 @@ from types import FrameType, MappingProxyType
 from typing import Any, Generic, NamedTuple, TypeVar
 from weakref import ref
 
-from kvorum._io.loop_thread import calling_thread, current_owner, is_for_thread, waiting_frame
+from kvorum._io.loop_thread import calling_thread, is_for_thread
 from kvorum._io.user_warning import is_in_sdk
 
 T = TypeVar("T")
@@ -195,37 +195,6 @@ class Owner:
         if self._task is None:
             return self._thread is caller._thread
         return self._task is caller._task
-
-
-def calling_scope() -> object:
-    """Return the frame of the caller's innermost generator, or else its thread or task.
-
-    The `with` blocks of one scope exit in the reverse order of their entry.
-    """
-    frame: FrameType | None = waiting_frame() or sys._getframe(1)
-    while frame is not None:
-        if _is_generator(frame) and not is_in_sdk(frame):
-            return frame
-        frame = _parent(frame)
-    return current_owner()
-
-
-def calling_frame() -> FrameType | None:
-    """Return the frame that called the SDK, or None in a task that runs only an SDK call."""
-    frame: FrameType | None = waiting_frame() or sys._getframe(1)
-    while frame is not None and not is_in_sdk(frame):  # such as a signal handler's frames
-        frame = frame.f_back
-    while frame is not None and is_in_sdk(frame):
-        frame = _parent(frame)
-    return frame
-
-
-def exit_stack_of(frame: FrameType | None) -> object:
-    """Return an object that identifies the `ExitStack` that runs in `frame`, or else None."""
-    if frame is None or _module_of(frame) != "contextlib":
-        return None
-    # The stack itself is unsuitable, because `pop_all` moves the callbacks to a new stack.
-    return getattr(_variable(frame, "self"), "_exit_callbacks", None)
 
 
 def recorded_in_context(by_owner: Mapping["ref[Owner]", T]) -> list[T]:

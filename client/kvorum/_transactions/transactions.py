@@ -18,8 +18,8 @@ from _thread import RLock  # gevent replaces `threading.RLock`
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from operator import index
-from types import FrameType, TracebackType
-from typing import Literal, NamedTuple, Self, SupportsIndex, TypeAlias, TypeVar
+from types import TracebackType
+from typing import Literal, Self, SupportsIndex, TypeAlias, TypeVar
 
 from kvorum._blocking import (
     Blocking,
@@ -53,8 +53,6 @@ from kvorum._errors import (
 )
 from kvorum._interrupts import is_interrupt
 from kvorum._io.caller import Caller, Pending
-from kvorum._io.loop_thread import current_owner
-from kvorum._io.owner import calling_frame, calling_scope, exit_stack_of
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
 from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
@@ -75,6 +73,7 @@ from kvorum._operations import (
     range_of,
 )
 from kvorum._transactions.appends import appends_of, until_appended
+from kvorum._transactions.blocks import Block, Blocks, ExitOfBlock
 from kvorum._transactions.coordinator import (
     Coordinator,
     primary_of,
@@ -118,14 +117,6 @@ COORDINATORS: dict[Protocol, type[Coordinator] | type[ThreePhaseCoordinator]] = 
     "2pc": Coordinator,
     "3pc": ThreePhaseCoordinator,
 }
-
-
-class _NestedBlock(NamedTuple):
-    frame: FrameType | None
-    """The `calling_frame` at the entry, or None if an `ExitStack` entered the block."""
-    scope: object
-    """That `ExitStack`, or else the `calling_scope`."""
-    initial_write_count: int
 
 
 @traced("transaction.", "_caller", _end="transaction.commit")
@@ -177,15 +168,10 @@ class Transaction:
         """Whether the caller reruns the transaction after a conflict."""
         self._may_be_stale = False
         """Whether the reads that preceded an error have failed their validation."""
-        self._is_entered = False
-        self._write_count = 0
-        self._opener: object = None
-        """The thread or task that entered the outermost block; None outside that block."""
-        self._nested_blocks: list[_NestedBlock] = []
-        self._nested_error: BaseException | None = None
-        """The error that left the writes of a nested block incomplete."""
+        self._blocks = Blocks()
         self._warning: weakref.finalize[[], Transaction] | None = None
         self._is_over = False
+        self._is_committed = False
         self._identity: TransactionId | None = None
 
     def __repr__(self) -> str:
@@ -522,7 +508,7 @@ class Transaction:
             raise TypeError(f"queue must come from kv.queue(name), not be {type(queue).__name__}")
         original._check_client(self._caller)
         self._parts.jobs.append(NewJob(original, as_bytes(value, "value"), as_delay_ms(delay)))
-        self._write_count += 1
+        self._blocks.write_count += 1
         self._expect_commit(original)
 
     def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:
@@ -566,12 +552,12 @@ class Transaction:
         with self._writing:
             self._check_open()
             self._parts.write(key, write)
-            self._write_count += 1
+            self._blocks.write_count += 1
         self._expect_commit(key[:60])  # the warning quotes the start of the key
 
     def _expect_commit(self, written: object) -> None:
         """Arrange a warning in case the transaction is garbage collected without being entered."""
-        if not self._is_entered and self._warning is None:
+        if self._blocks.outermost is None and self._warning is None:
             message = (
                 f"the transaction that writes {written!r} was never committed, so its writes were "
                 "discarded; use it in a 'with' or 'async with' block, which commits when it ends"
@@ -586,39 +572,38 @@ class Transaction:
 
     async def __aenter__(self) -> Self:
         self._check_open()
-        if self._is_entered:
-            frame = calling_frame()
-            if (stack := exit_stack_of(frame)) is None:
-                self._nested_blocks.append(_NestedBlock(frame, calling_scope(), self._write_count))
-            else:
-                self._nested_blocks.append(_NestedBlock(None, stack, self._write_count))
-        else:
-            self._opener = current_owner()
-        self._is_entered = True
+        self._blocks.enter()
         if self._warning is not None:
             self._warning.detach()
         return self
 
+    @ExitOfBlock
     async def __aexit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
+        *,
+        _block: Block | None = None,
     ) -> None:
-        if self._nested_blocks and self._exit_nested(error):  # only the outermost block commits
+        is_nested = self._blocks.exit(_block, error)
+        if is_nested:
             return
-        self._opener = None
+        if self._is_over:  # the application has already called this method itself
+            if error is None and not self._is_committed:
+                raise InvalidRequest("the transaction has ended with an error; start a new one")
+            return
         with self._writing:
             self._is_over = True
         if error is not None:
             await self._abort(error)
             return
-        if self._nested_error is not None:
-            await self._abort(self._nested_error)
+        if self._blocks.nested_error is not None:
+            await self._abort(self._blocks.nested_error)
             raise InvalidRequest(
-                "nothing was written, because a nested block of the transaction failed after a "
-                "write; catch that block's error outside the transaction"
-            ) from self._nested_error
+                "nothing was written, because a nested block of the transaction has failed; "
+                "catch that block's error outside the transaction"
+            ) from self._blocks.nested_error
         try:
             await self._conclude()
         except BaseException as failure:
@@ -629,36 +614,11 @@ class Transaction:
                 for completion in self._completions:
                     completion.failure = failure
             raise
+        self._is_committed = True
         for completion in self._completions:
             completion.is_committed = True
         for completion in self._returned:  # jobs that this attempt may have chosen not to finish
             completion.failure = None
-
-    def _exit_nested(self, error: BaseException | None) -> bool:
-        """End the caller's nested block. Return False if the caller exits the outermost block."""
-        # A block in another task or in a generator can outlive the blocks that were entered first.
-        frame = calling_frame()
-        stack, scope = exit_stack_of(frame), calling_scope()
-        frames = [block.frame for block in self._nested_blocks]
-        scopes = [block.scope for block in self._nested_blocks]
-        # A `with` statement exits in the frame that entered it. Its scope can differ, because
-        # Python omits some outer frames while it resumes a coroutine with an exception.
-        own = [i for i, other in enumerate(frames) if frame is not None and other is frame]
-        own = own or [i for i, other in enumerate(scopes) if other is stack]
-        # After `ExitStack.push`, a stack exits a block that it has not entered.
-        own = own or [i for i, other in enumerate(scopes) if other is scope]
-        # A generator, such as a FastAPI dependency, can exit its block in any thread or task.
-        may_be_opener = scope is self._opener or isinstance(scope, FrameType)
-        if stack is not None:
-            # So can a stack, but the block of any thread or task may have been pushed onto it.
-            may_be_opener |= all(isinstance(other, (FrameType, type(stack))) for other in scopes)
-        if not own and may_be_opener and not self._is_over:
-            return False
-        ended = self._nested_blocks.pop(own[-1] if own else -1)
-        has_failed = error is not None and not isinstance(error, GeneratorExit)
-        if has_failed and ended.initial_write_count < self._write_count and not self._is_over:
-            self._nested_error = error
-        return True
 
     async def _abort(self, error: BaseException) -> None:
         try:

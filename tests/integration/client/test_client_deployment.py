@@ -237,16 +237,18 @@ def test_started_client_works_when_no_further_thread_can_start(cluster: Cluster)
     check(code, cluster.endpoints.replace("127.0.0.1", "localhost"))
 
 
-def test_garbage_collection_during_a_nested_transaction_does_not_deadlock(cluster: Cluster) -> None:
+def test_garbage_collection_during_a_warning_does_not_deadlock(cluster: Cluster) -> None:
     code = """
-    with client() as kv, kv.transaction() as t:
+    import warnings
+    with client() as kv, warnings.catch_warnings(record=True, action="always") as issued:
         # Freeing a `local` needs the interpreter's lock that `sys._current_frames` holds.
         gc.callbacks.append(lambda phase, info: threading.local())
         gc.set_threshold(1, 1000)
         for _ in range(50):
-            with t:
-                assert gc.isenabled()
+            kv.get_many("k")
+            assert gc.isenabled()
         gc.callbacks.clear()
+    assert len(issued) == 50
     """
     check(code, cluster.endpoints)
 

@@ -297,8 +297,7 @@ def test_outermost_exit_stack_that_closes_in_another_task_decides_the_outcome(fa
         outer = AsyncExitStack()
         t = await outer.enter_async_context(kv.transaction())
         t.put("k", "")
-        async with AsyncExitStack() as inner:
-            await inner.enter_async_context(t)
+        async with t:
             await asyncio.create_task(
                 outer.__aexit__(KeyError, KeyError(), None) if fails else outer.aclose()
             )

@@ -1,0 +1,82 @@
+"""Match each exit of a transaction to its entry, so that only the outermost block commits.
+
+Counting the entries is not enough, because a nested block in a generator or in another task can
+outlive the outermost block. An `async with` statement looks up `__aexit__` just before it calls
+`__aenter__`, so that lookup identifies its block.
+
+A *manual* block is entered without such a statement, for example by an `ExitStack`. Manual blocks
+are indistinguishable, and are taken to end in the reverse order of their entry.
+"""
+
+import weakref
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+
+@dataclass(eq=False)
+class Block:
+    is_manual: bool = False
+    initial_write_count: int = 0
+
+
+class Blocks:
+    """The blocks of one transaction."""
+
+    def __init__(self) -> None:
+        self.outermost: Block | None = None
+        self.write_count = 0
+        self.nested_error: BaseException | None = None
+        """The error of a nested block that prevents the commit."""
+        self._open: list[Block] = []
+        self._expected: weakref.ref[Block] | None = None
+
+    def expect(self) -> Block:
+        """Return the block for a statement that is about to enter the transaction."""
+        block = Block()
+        # The reference is weak, so that a lookup without an entry, as by `hasattr`, has no effect.
+        self._expected = weakref.ref(block)
+        return block
+
+    def enter(self) -> None:
+        expected = None if self._expected is None else self._expected()
+        self._expected = None
+        block = expected or Block(is_manual=True)
+        block.initial_write_count = self.write_count
+        self._open.append(block)
+        if self.outermost is None:
+            self.outermost = block
+
+    def exit(self, block: Block | None, error: BaseException | None) -> bool:
+        """End `block`, or a manual block if `block` is not open. Return whether it was nested."""
+        self._expected = None
+        if block in self._open:
+            candidates = [block]
+        else:
+            candidates = [other for other in self._open if other.is_manual] or list(self._open)
+        if not candidates:
+            return False
+        self._open.remove(candidates[-1])
+        if candidates[-1] is self.outermost:
+            return False
+        if error is not None:
+            # Any candidate may be the block that has failed, so assume the earliest. A closed
+            # generator has not failed, but must not commit a transaction that it has started.
+            earliest = candidates[0]
+            has_written = earliest.initial_write_count < self.write_count
+            if earliest is self.outermost or (has_written and not isinstance(error, GeneratorExit)):
+                self.nested_error = error
+        return True
+
+
+class ExitOfBlock:
+    """A descriptor for `__aexit__` that passes the statement's `Block` to `method`."""
+
+    def __init__(self, method: Callable[..., Awaitable[None]]) -> None:
+        self._method = method
+
+    def __get__(self, transaction: Any, kind: type) -> Callable[..., Awaitable[None]]:
+        if transaction is None:  # looked up on the class, as `AsyncExitStack` does
+            return self._method
+        return partial(self._method, transaction, _block=transaction._blocks.expect())
