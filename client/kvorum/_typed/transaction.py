@@ -16,6 +16,7 @@ from kvorum._blocking import (
 from kvorum._kv.jobs import AnyJob
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.new_jobs import AnyQueue
+from kvorum._transactions.blocks import Block, ExitOfBlock
 from kvorum._transactions.transactions import Transaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._types import Bytes, Duration
@@ -33,18 +34,22 @@ class TypedTransaction(Generic[T]):
     def __init__(self, transaction: Transaction, codec: Codec[T]) -> None:
         self._transaction = transaction
         self._codec = codec
+        self._blocks = transaction._blocks  # for `ExitOfBlock`
 
     async def __aenter__(self) -> Self:
         await self._transaction.__aenter__()
         return self
 
+    @ExitOfBlock
     async def __aexit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
+        *,
+        _block: Block | None = None,
     ) -> None:
-        await self._transaction.__aexit__(kind, error, traceback)
+        await Transaction.__aexit__(self._transaction, kind, error, traceback, _block=_block)
 
     @property
     def id(self) -> str:

@@ -5,7 +5,7 @@ from itertools import permutations, product
 
 import pytest
 
-from kvorum import AsyncClient, Client, InvalidRequest
+from kvorum import JSON, AsyncClient, Client, InvalidRequest
 
 
 class Wrapper:
@@ -76,6 +76,20 @@ async def test_blocks_commit_once_and_never_after_a_failed_write(cluster, is_blo
             for case in product(all_ways, permutations(range(3)), [None, 0, 1, 2]):
                 t = (blocking if is_blocking else kv).transaction()
                 await check(t, f"blocks {is_blocking} {case}", *case)
+
+
+@pytest.mark.parametrize("is_blocking", [False, True])
+@pytest.mark.parametrize("ways", [("with", "with"), ("with", "stack"), ("stack", "with")])
+async def test_typed_transaction_commits_while_a_nested_block_is_open(cluster, is_blocking, ways):
+    key = f"typed {is_blocking} {ways}"
+    async with AsyncClient(cluster.endpoints, timeout=60) as kv:
+        with Client(cluster.endpoints, timeout=60) as blocking:
+            t = (blocking if is_blocking else kv).typed(JSON).transaction()
+            outer = await enter(t, ways[0])
+            async with await enter(t, ways[1]):
+                t.put(key, 1)
+                await outer.aclose()
+                assert await kv.get(key) is not None
 
 
 def test_repeated_exit_does_not_change_the_outcome(cluster):
