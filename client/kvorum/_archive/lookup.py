@@ -4,6 +4,7 @@ import importlib.util
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from itertools import pairwise
 from pathlib import Path
@@ -201,21 +202,36 @@ class Index:
         return found
 
     def with_neighbors(self, header: SegmentHeader, time_us: int) -> SegmentHeader:
-        """Return one header for the segment `header` and the adjacent segments near `time_us`.
+        """Return one header for the segment `header` and the adjacent segments near `time_us`."""
+        first, last = self._span(header, time_us)
+        joined = deepcopy(last)
+        joined.base.CopyFrom(first.base)
+        for bounds, earliest in zip(joined.groups, first.groups, strict=True):
+            bounds.floor = earliest.floor
+        return joined
 
-        A segment is dated by the median of the leaders' clocks, but a change by its own leader's
-        clock. A change with the time `time_us` may therefore be in any of these segments.
+    def names_change(self, header: SegmentHeader, time_us: int) -> bool:
+        """Return whether `time_us` is the time of a change, or the microsecond before one."""
+        first, last = self._span(header, time_us)
+        for read in self.archive.read_ahead(range(first.number, last.number + 1)):
+            with suppress(Damaged):  # the restore may not need this segment
+                for _, page in self.archive.pages(read.result()):
+                    if any(change.time_us - time_us in (0, 1) for change in page.changes):
+                        return True
+        return False
+
+    def _span(self, header: SegmentHeader, time_us: int) -> tuple[SegmentHeader, SegmentHeader]:
+        """Return the first and last segment around `header` that may have a change at `time_us`.
+
+        A segment is dated by the median of the leaders' clocks. A change is dated by its own
+        leader's clock, and before it commits.
         """
         first = last = header
         while first.since_us > time_us - CLOCK_SKEW_US_MAX and (other := self._neighbor(first, -1)):
             first = other
         while last.time_us < time_us + CLOCK_SKEW_US_MAX and (other := self._neighbor(last, 1)):
             last = other
-        joined = deepcopy(last)
-        joined.base.CopyFrom(first.base)
-        for bounds, earliest in zip(joined.groups, first.groups, strict=True):
-            bounds.floor = earliest.floor
-        return joined
+        return first, last
 
     def _neighbor(self, header: SegmentHeader, step: int) -> SegmentHeader | None:
         """Return the adjacent segment, unless it is damaged or expired, or either one has a gap."""

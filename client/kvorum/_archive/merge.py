@@ -50,10 +50,16 @@ class Merge:
     show: Show = show_nothing
     history_of: KeyFilter | None = None
     """See `SelectedChanges`."""
+    span: SegmentHeader | None = None
+    """The result of `Index.with_neighbors`. It replaces `target` as the source of the keys."""
+
+    @property
+    def _source(self) -> SegmentHeader:
+        return self.span or self.target
 
     def write(self, file: BinaryIO, warn: Callable[[str], None]) -> None:
         """Write the backup. `warn` reports uncertain TTLs, and the use of an earlier base."""
-        base = self.target.base
+        base = self._source.base
         while True:
             try:
                 with scratch_errors(self.scratch):
@@ -69,7 +75,7 @@ class Merge:
     def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:
         # If `time_us` is the end of the segment, the revisions up to `start` are known to precede
         # that time, so they are restored even if a wrong clock has dated them later.
-        is_end = self.time_us == self.target.time_us
+        is_end = self.time_us == self._source.time_us
         bounds = [
             SegmentGroup(
                 floor=stored.start if is_end else stored.floor,
@@ -77,7 +83,7 @@ class Merge:
                 cut=stored.cut,
                 through=stored.through,
             )
-            for stored in self.target.groups
+            for stored in self._source.groups
         ]
         with (
             closing(
@@ -111,10 +117,10 @@ class Merge:
         catalogs: list[SegmentHeader] = []
         done = 0
         # The first changes may be in the base already. Applying them again has no effect.
-        for segment in self.archive.chain(base.first_segment, self.target.number):
+        for segment in self.archive.chain(base.first_segment, self._source.number):
             for group, page in self.archive.pages(segment):
                 changes.add(group, page)
-            if segment.header.HasField("catalog"):
+            if segment.header.HasField("catalog") and segment.header.number <= self.target.number:
                 catalogs = [*catalogs[-1:], segment.header]
             done += segment.size_bytes
             self.show("changes", done, max(done, self.target.bytes_since_base))
@@ -170,8 +176,9 @@ class Merge:
         saved.log_time = max(earliest, end.log_time - ms_until_end)
         # Session ids are derived from log indexes, so a restore must skip those that were used.
         # Segments do not record the index, so estimate one entry for each revision.
-        saved.index += max(0, end.through - saved.revision)
-        saved.revision = end.through
+        through = self._source.groups[saved.group - 1].through
+        saved.index += max(0, through - saved.revision)
+        saved.revision = through
         return saved
 
     def _write_groups(

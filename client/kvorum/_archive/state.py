@@ -47,15 +47,16 @@ def archived_state(
     index, target = locate(location, time_us)
     if not time_us:
         time_us = target.time_us
-    if history_of:
-        target = index.with_neighbors(target, time_us)
+    # A time that was copied from the history must select the changes as the history lists them.
+    is_from_history = history_of or (to and index.names_change(target, time_us))
+    span = index.with_neighbors(target, time_us) if is_from_history else None
     archive = index.archive
     with ExitStack() as kept:
         # After a failed write, closing the file fails too, so that must happen in `scratch_errors`.
         # After a successful write, `kept` takes over the file for the caller's block.
         with scratch_errors(scratch), ExitStack() as stack:
             file = stack.enter_context(tempfile.TemporaryFile(dir=scratch))
-            Merge(archive, target, time_us, scratch, show, history_of).write(file, warn)
+            Merge(archive, target, time_us, scratch, show, history_of, span).write(file, warn)
             kept.push(stack.pop_all())
         file.seek(0)
         time = from_microseconds(time_us)

@@ -7,10 +7,12 @@ import pytest
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.lookup import NotCovered, only_archive
 from kvorum._archive.segment_file import SegmentWriter
+from kvorum._archive.state import archived_state
 from kvorum._archive.store import DirectoryStore
 from kvorum._archive.upkeep import oldest_needed
+from kvorum_proto.times import MICROSECOND
 from tests.archive_model.site import Site as SimulatedSite
-from tests.integration.support.archive import Site
+from tests.integration.support.archive import Site, contents
 
 
 @pytest.fixture
@@ -542,7 +544,7 @@ def test_revert_before_concurrent_transactions_follows_the_history(tmp_path, pro
 
 
 @pytest.mark.parametrize("error", [-0.2, 0.2])
-def test_revert_before_a_change_that_is_dated_in_another_segment_follows_the_history(run, error):
+def test_time_of_a_change_that_is_dated_in_another_segment_follows_the_history(run, error):
     async def program(cluster, site):
         kv = site.kv
         cluster.store_delay = 0.0001
@@ -559,8 +561,29 @@ def test_revert_before_a_change_that_is_dated_in_another_segment_follows_the_his
         await asyncio.sleep(1)
         await kv.delete("k")
         await follower.step()
-        _, mistake = await kv.history("k", limit=2)
+        _, mistake, good = await kv.history("k", limit=3)
         await kv.revert("k", from_backup=site.root, before=mistake.time)
         assert (await kv.get("k")).value == b"good"
+        for to in (good.time, mistake.time - MICROSECOND):
+            assert not (await kv.revert("k", from_backup=site.root, to=to)).writes
+
+    run(program)
+
+
+def test_restore_to_a_change_that_commits_after_a_save_includes_it(run):
+    async def program(cluster, site):
+        kv = site.kv
+        follower = await site.follower()
+        await site.write(follower, "1")
+        await kv.put("k", "2")
+        cluster.node.sync_delay = 500_000
+        await asyncio.gather(kv.put("k", "good", ttl=100), follower.step())
+        cluster.node.sync_delay = 0
+        await site.write(follower, "bad")
+        _, good = await kv.history("k", limit=2)
+        with archived_state(str(site.root), good.time, site.warnings.append) as state:
+            _, items, leases = contents(state.file)
+        assert items[b"k"].value == b"good"
+        assert leases[items[b"k"].lease].remaining_ms == pytest.approx(100_000, abs=10)
 
     run(program)
