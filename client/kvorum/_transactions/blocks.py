@@ -74,9 +74,9 @@ class ExitOfBlock:
     """A descriptor for `__aexit__` that passes the statement's `Block` to `method`."""
 
     def __init__(self, method: Callable[..., Awaitable[None]]) -> None:
-        self._method = method
+        self.__wrapped__ = method  # `unittest.mock` detects async methods through this name
 
     def __get__(self, transaction: Any, kind: type) -> Callable[..., Awaitable[None]]:
         if transaction is None:  # looked up on the class, as `AsyncExitStack` does
-            return self._method
-        return partial(self._method, transaction, _block=transaction._blocks.expect())
+            return self.__wrapped__
+        return partial(self.__wrapped__, transaction, _block=transaction._blocks.expect())

@@ -1,11 +1,12 @@
 """Enter a transaction three times in every combination of ways, and exit in every order."""
 
+import inspect
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from itertools import permutations, product
 
 import pytest
 
-from kvorum import JSON, AsyncClient, Client, InvalidRequest
+from kvorum import JSON, AsyncClient, Client, InvalidRequest, Transaction, TypedTransaction
 
 
 class Wrapper:
@@ -104,3 +105,9 @@ def test_repeated_exit_does_not_change_the_outcome(cluster):
         with pytest.raises(InvalidRequest, match="ended with an error"):
             stack.close()
         assert kv.get("exits").text == "1"
+
+
+@pytest.mark.parametrize("kind", [Transaction, TypedTransaction])
+def test_exit_is_recognized_as_a_coroutine_function(kind):
+    # `AsyncMock(spec=kind)` makes this check in Python 3.14.
+    assert inspect.iscoroutinefunction(inspect.unwrap(inspect.getattr_static(kind, "__aexit__")))
