@@ -54,7 +54,7 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
     coordination/test_queues.py recovery/test_backup.py recovery/test_repair.py security/test_tls.py)
 # These tests depend on the internals of asyncio and of the standard library.
 VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/test_closed_connections.py \
-  tests/integration/coordination/test_lock_owners.py
+  tests/integration/coordination/test_lock_owners.py tests/integration/coordination/test_transaction_threads.py
 
 WORKERS   ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_ONLN) / 2)))
 ARGS      ?=
