@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from kvorum._io.user_warning import warn_application
+
 
 @dataclass(eq=False)
 class Block:
@@ -44,9 +46,14 @@ class Blocks:
         self._expected = None
         block = expected or Block(is_manual=True)
         block.initial_write_count = self.write_count
-        self._open.append(block)
         if self.outermost is None:
             self.outermost = block
+        elif self.outermost.is_manual and block.is_manual:
+            warn_application(
+                "the transaction was entered twice without a 'with' statement, so it commits only "
+                "after both blocks have ended without an exception; enter it once, or use 'with'"
+            )
+        self._open.append(block)
 
     def exit(self, block: Block | None, error: BaseException | None) -> bool:
         """End `block`, or a manual block if `block` is not open. Return whether it was nested."""

@@ -1,7 +1,7 @@
 """Enter a transaction three times in every combination of ways, and exit in every order."""
 
 import inspect
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, nullcontext
 from itertools import permutations, product
 
 import pytest
@@ -55,7 +55,9 @@ async def test_blocks_commit_once_and_never_after_a_failed_write(cluster, is_blo
     async def check(t, key, ways, order, failing):
         stacks = []
         for way in ways:
-            stacks.append(await enter(t, way))
+            is_ambiguous = stacks and "with" not in (ways[0], way)
+            with pytest.warns(UserWarning, match="twice") if is_ambiguous else nullcontext():
+                stacks.append(await enter(t, way))
             t.increment(key)
         deciding = [0] if ways[0] == "with" else [i for i in order if ways[i] != "with"]
         end = order.index(deciding[-1])
