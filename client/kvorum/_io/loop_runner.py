@@ -24,6 +24,8 @@ from kvorum_proto.clock import boot_time
 WAKES_MAX = 4096
 """The most wake-up bytes that the loop reads from its socket at a time."""
 IDLE_POLL_SECONDS = 1.0
+CLOSING_ITERATIONS = 16
+"""Enough loop iterations for a request's outcome to reach its call through nested tasks."""
 
 _running: set[asyncio.AbstractEventLoop] = set()
 """References to the loops, so that a forked child never finalizes their tasks and connections."""
@@ -186,7 +188,10 @@ class LoopRunner:
         loop.call_soon(self._run_posted, woken)  # for the callbacks posted before the start
         await self.closing.wait()
         await self._close()
-        # Closing has ended all requests, so the remaining calls wait for something else.
+        # Closing has ended all requests. Their calls must finish first, because a cancellation
+        # would replace a result or `UnknownOutcome` with `ClientClosed`.
+        for _ in range(CLOSING_ITERATIONS):
+            await asyncio.sleep(0)
         for call in self.calls:
             call.cancel()
         await asyncio.gather(*self.calls, return_exceptions=True)

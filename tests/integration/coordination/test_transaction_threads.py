@@ -1,11 +1,14 @@
 """The writes of a blocking transaction run in the calling threads."""
 
+import asyncio
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 from kvorum import Client, InvalidRequest
+from kvorum._io.transaction_ids import new_identity
+from kvorum._transactions.appends import until_appended
 
 THREADS = 4
 
@@ -43,3 +46,17 @@ def test_blocking_transaction_commits_while_a_generator_is_in_a_nested_block(clu
             transaction.put(next(generator), "")
         assert kv.get("key of a generator") is not None
         generator.close()
+
+
+def test_close_during_the_wait_for_committed_jobs_raises_no_error(cluster):
+    async def wait():
+        caller = kv._original._caller
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + 60
+        group = (await caller.table("transaction", None)).groups[0]
+        undecided = await new_identity(caller, group, deadline)
+        loop.call_later(0.3, kv.close)
+        await until_appended(caller, undecided, [group], deadline)
+
+    with Client(cluster.endpoints, timeout=60) as kv:
+        kv._thread.run(wait)

@@ -1,11 +1,16 @@
 """Tests of the blocking client's thread and fork detection, without a cluster."""
 
+import asyncio
 import subprocess
 import sys
 
+import pytest
+
+from kvorum import UnknownOutcome
 from kvorum._io import process
 from kvorum._io.green import Inbox, thread_id
 from kvorum._io.loop_runner import LoopRunner
+from kvorum._io.loop_thread import LoopThread
 
 FORK_WITHOUT_HOOKS = f"""
 import ctypes, os
@@ -35,3 +40,20 @@ def test_runner_closes_only_after_the_last_hold():
     assert inbox.get(0.05) is None
     holds.clear()
     assert inbox.get(30) == ("closed", 0)
+
+
+def test_close_does_not_replace_the_error_of_an_ended_request():
+    requests = []
+
+    async def close():  # never suspends, like that of a client without connections
+        requests[0].set_exception(UnknownOutcome("the response was lost"))
+
+    async def commit():
+        requests.append(asyncio.get_running_loop().create_future())
+        thread.close()
+        await asyncio.wait(requests)
+        return requests[0].result()
+
+    thread = LoopThread(close, is_holding=lambda: False)
+    with pytest.raises(UnknownOutcome):
+        thread.run(commit)
