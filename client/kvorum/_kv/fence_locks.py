@@ -59,6 +59,8 @@ class FenceLocks:
         return await asyncio.shield(self._locking)
 
     async def _lock(self) -> wire.TransactionId:
+        if not self.writes:  # an eager task starts before the first write has set the deadline
+            await asyncio.sleep(0)
         self._stop_joins()
         caller = self._caller
         calls = []

@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import functools
 import operator
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
@@ -23,11 +24,13 @@ from kvorum._io.loop_lock import LoopLock
 from kvorum._io.owner import _recorded
 from kvorum._recipes.admission import ADMITTED_MAX
 from kvorum._recipes.lock_decorator import decorate_async
+from kvorum.testing import Cluster
 from kvorum_cli.commands.lock import taken
 from kvorum_cli.exits import Exit, Stop
 from tests.kit.cluster import eventually
 from tests.kit.guarded import guarded_cluster
 from tests.lock_model.idioms import transparent
+from tests.simulator.scenarios.partition_keys import key_for
 from tests.unit.client.interrupts import each_interrupt
 
 
@@ -648,3 +651,16 @@ def test_released_block_that_fails_keeps_the_lock_of_a_running_call_with_its_con
             raise KeyError
         step.wait()
         call.result()
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks need Python 3.12")
+def test_fenced_write_to_another_partition_works_with_eager_tasks():
+    async def program():
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        async with AsyncClient(cluster.endpoints, timeout=30) as kv, kv.lock("{l}") as lock:
+            key = await key_for(kv, is_near=False)
+            await asyncio.gather(*(kv.increment(key, holding=lock) for _ in range(3)))
+            assert (await kv.get(key)).text == "3"
+
+    with Cluster(1, partitions=2) as cluster:
+        asyncio.run(program())
