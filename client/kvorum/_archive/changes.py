@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from kvorum._archive.leases import Leases, Origin, decode_lease
+from kvorum._kv.timeline import misordered_error
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 from kvorum_proto.wire.backup_file import encode_item
@@ -20,7 +21,7 @@ SCHEMA = """
 PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -32000;
 CREATE TABLE changes (id INTEGER PRIMARY KEY, part, key, lease, start, size, txn);
-CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
+CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is_named);
 """
 
 # A *late* change was applied after the restored time. Late changes are kept or dropped by *unit*: a
@@ -38,6 +39,12 @@ WITH RECURSIVE counted (unit) AS (
         ON earlier.id = (SELECT max(id) FROM late AS o WHERE o.key = late.key AND o.id < late.id)
 )
 DELETE FROM changes WHERE id IN (SELECT id FROM late WHERE unit NOT IN counted)
+"""
+
+# Find a change that a revert's `before` has named, but that only rule 3 has kept.
+NAMED_BUT_KEPT = """
+SELECT id FROM late JOIN changes USING (id) WHERE is_named
+AND unit NOT IN (SELECT txn FROM changes WHERE id NOT IN (SELECT id FROM late))
 """
 
 
@@ -64,6 +71,8 @@ class SelectedChanges:
         self._time_us = time_us
         self._late_groups: set[int] = set()
         """The partitions that have had a late change. All their further changes are late too."""
+        self._reached_groups: set[int] = set()
+        """The partitions that have had a change at exactly `time_us`."""
         self._count = 0
         self._items = tempfile.TemporaryFile(dir=scratch)  # noqa: SIM115 - see `close`
         self._db = sqlite3.connect("")
@@ -126,6 +135,10 @@ class SelectedChanges:
         bounds = self._groups[group - 1]
         is_in_cut = revision <= bounds.cut
         is_late = group in self._late_groups or change.time_us > self._time_us or not is_in_cut
+        if change.time_us == self._time_us:
+            self._reached_groups.add(group)
+        elif group in self._reached_groups:
+            is_late = True  # even with an earlier time, from a new leader whose clock is behind
         if change.log_time:  # nodes of release 0.5 send none
             self._note_log_time(group, change, is_late=is_late)
         if not is_late:
@@ -135,8 +148,12 @@ class SelectedChanges:
         prepared_us = None
         if transaction and not self._history_of:
             prepared_us = change.author.started_us or change.time_us
-        row = self._count, change.item.key, unit, prepared_us, is_in_cut
-        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?)", row)
+        key = change.item.key
+        is_named = (
+            change.time_us == self._time_us + 1 and self._history_of and self._history_of(key)
+        )
+        row = self._count, key, unit, prepared_us, is_in_cut, is_named
+        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?)", row)
 
     def _note_log_time(self, group: int, change: HistoryEvent, *, is_late: bool) -> None:
         if not is_late:
@@ -154,6 +171,8 @@ class SelectedChanges:
         self._db.execute("CREATE INDEX late_units ON late (unit)")
         self._db.execute("CREATE INDEX late_keys ON late (key, id)")
         self._db.execute(DROP_LATE, (self._time_us,))
+        if self._db.execute(NAMED_BUT_KEPT).fetchone():
+            raise misordered_error(self._time_us + 1)
         self._db.execute("CREATE INDEX keys ON changes (part, key, id, lease, start, size)")
 
     def records(self, group: int) -> Iterator[Record]:

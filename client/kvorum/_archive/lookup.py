@@ -3,7 +3,7 @@
 import importlib.util
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from itertools import pairwise
@@ -208,17 +208,33 @@ class Index:
         joined.base.CopyFrom(first.base)
         for bounds, earliest in zip(joined.groups, first.groups, strict=True):
             bounds.floor = earliest.floor
+        for group, preceding in self._named_changes(first, last, time_us):
+            bounds = joined.groups[group - 1]
+            bounds.floor = max(bounds.floor, min(preceding, bounds.cut))
         return joined
 
     def names_change(self, header: SegmentHeader, time_us: int) -> bool:
         """Return whether `time_us` is the time of a change, or the microsecond before one."""
         first, last = self._span(header, time_us)
+        return next(self._named_changes(first, last, time_us), None) is not None
+
+    def _named_changes(
+        self, first: SegmentHeader, last: SegmentHeader, time_us: int
+    ) -> Iterator[tuple[int, int]]:
+        """Yield a partition and a revision for each change that `time_us` names.
+
+        The revision is the last one that precedes the change but has a later time, or 0. A new
+        leader whose clock is behind causes this order.
+        """
+        dated_later: dict[int, int] = {}
         for read in self.archive.read_ahead(range(first.number, last.number + 1)):
             with suppress(Damaged):  # the restore may not need this segment
-                for _, page in self.archive.pages(read.result()):
-                    if any(change.time_us - time_us in (0, 1) for change in page.changes):
-                        return True
-        return False
+                for group, page in self.archive.pages(read.result()):
+                    for change in page.changes:
+                        if change.time_us > time_us + 1:
+                            dated_later[group] = change.item.mod_revision
+                        elif change.time_us >= time_us:
+                            yield group, dated_later.get(group, 0)
 
     def _span(self, header: SegmentHeader, time_us: int) -> tuple[SegmentHeader, SegmentHeader]:
         """Return the first and last segment around `header` that may have a change at `time_us`.
@@ -235,6 +251,8 @@ class Index:
 
     def _neighbor(self, header: SegmentHeader, step: int) -> SegmentHeader | None:
         """Return the adjacent segment, unless it is damaged or expired, or either one has a gap."""
+        if header.number + step not in self.numbers:
+            return None
         segment = self.archive.first_readable([header.number + step])
         if segment is None or segment.header.base.first_segment < self.newest.oldest_segment:
             return None

@@ -318,6 +318,14 @@ def _last_undated_us(results: Iterable[TimeResult]) -> int | None:
     return min((result.oldest_us - 1 for result in results if result.oldest_us), default=None)
 
 
+def misordered_error(time_us: int) -> InvalidRequest:
+    """Return the error for a revert that would keep the change that its `before` names."""
+    return InvalidRequest(
+        f"a transaction follows the change at {_text(time_us)} but has an earlier time, as when "
+        "the leaders' clocks differ; choose an earlier time, or select fewer keys"
+    )
+
+
 def _too_old(moment: datetime, results: Sequence[TimeResult]) -> Compacted:
     compacted = [
         result.oldest_us

@@ -12,7 +12,6 @@ from kvorum._core.results import PUT
 from kvorum._errors import (
     Compacted,
     Conflict,
-    DeadlineExceeded,
     DiskFull,
     InvalidRequest,
     KvorumError,
@@ -20,9 +19,8 @@ from kvorum._errors import (
     PartlyReverted,
     PermissionDenied,
     RevertConflict,
-    Unavailable,
 )
-from kvorum._io.caller import partly_applied
+from kvorum._io.caller import INTERRUPTIONS, partly_applied
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline
@@ -275,7 +273,7 @@ class RevertMethods(KeyValue):
                 problem = f"{handled - len(conflicts)} of {plan.writes} keys were reverted"
                 if plan.time:
                     problem += f" to {plan.time.isoformat()}"
-                if isinstance(error, Unavailable | DeadlineExceeded):
+                if isinstance(error, INTERRUPTIONS):
                     raise partly_applied(problem, error) from error
                 error.add_note(problem)
                 raise

@@ -12,7 +12,7 @@ from functools import partial
 from kvorum._core.results import GET
 from kvorum._errors import Compacted
 from kvorum._kv.reading import scan_groups
-from kvorum._kv.timeline import Revisions, Timeline, item_at
+from kvorum._kv.timeline import Revisions, Timeline, item_at, misordered_error
 from kvorum._types import Item
 from kvorum._undo.target import lower_bound
 from kvorum_proto.command_pb2 import HistoryEvent, Query
@@ -73,7 +73,8 @@ async def past(
             "been compacted; choose a later time",
             0,
         )
-    later = await _completion(timeline, floor, cut, ceiling, latest_us, prepared)
+    named_us = None if with_prepared else time_us + 1
+    later = await _completion(timeline, floor, cut, ceiling, latest_us, prepared, named_us)
     return _items(timeline, cut, later)
 
 
@@ -145,16 +146,19 @@ async def _completion(
     ceiling: Revisions,
     latest_us: float,
     prepared: Iterable[bytes] = (),
+    named_us: int | None = None,
 ) -> Later:
     """Return the writes that complete the transactions that `cut` splits, and those `prepared`.
 
-    These transactions wrote between `floor` and `ceiling`, and have started by `latest_us`.
+    These transactions wrote between `floor` and `ceiling`, and have started by `latest_us`. Fail
+    if one of them depends on a change at `named_us`, the time of a revert's `before`.
     """
     # A *unit* is included as a whole. It is identified by a transaction's id or, for a write
     # outside a transaction, by its *position*: the group and the revision.
     included: set[object] = set(prepared)
     # The unit, key and position of each write after the cut, newest first within each group.
     writes: list[tuple[object, bytes, tuple[int, int]]] = []
+    named: dict[object, int] = {}
     changes = partial(timeline.changes, keys_only=True)
     for group, until in ceiling.items():
         async for change in changes(group, after=cut[group], until=until):
@@ -162,6 +166,8 @@ async def _completion(
                 position = group, change.item.mod_revision
                 unit: object = change.author.transaction or position
                 writes.append((unit, change.item.key, position))
+                if change.time_us == named_us:
+                    named[unit] = change.time_us
     # A transaction is split if it also has a write up to the cut.
     candidates = {unit for unit, _, _ in writes}
     for group, after in floor.items():
@@ -175,6 +181,8 @@ async def _completion(
         later = Later()
         for unit, key, position in writes:
             if unit in included or key in later:
+                if unit in named and unit not in included:
+                    raise misordered_error(named[unit])
                 included.add(unit)
                 later.setdefault(key, position)
         if len(included) == count:

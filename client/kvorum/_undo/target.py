@@ -38,6 +38,9 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
     if isinstance(point, RelativeTime):  # an age such as '10m ago' names no particular change
         return point
     time_us = to_microseconds(point)
+    # This rejects the first change after a clock was set back. The microsecond before that change
+    # has occurred only once, but does not directly precede it.
+    await timeline.resolve(time_us)
     if len(timeline.groups) > 1 and timeline.is_recorded:
         # A state includes a whole transaction from its first write in any group.
         search = partial(changes_between, timeline, until_us=time_us, transactions_only=True)

@@ -142,8 +142,6 @@ class TimelineQueries:
         """
         result = Result()
         answer = result.time
-        # Recorded times may be up to STEP_US_MAX ahead of a clock that has stepped back.
-        now_us = query.now_us + STEP_US_MAX
         answer.now_us = query.now_us
         runs = list(self._runs())
         ceiling_us = query.now_us  # the earliest time of the newer runs
@@ -166,13 +164,7 @@ class TimelineQueries:
             if not found.revision:
                 ceiling_us = min(ceiling_us, first.time_us)
                 continue
-            # A revision that is dated before an earlier one may have been written after the
-            # requested time. If the earlier revision is dated in the future, its date is the wrong
-            # one.
-            if any(
-                found.time_us + STEP_US_MAX < end.time_us <= now_us
-                for _, end in runs[position + 1 :]
-            ):
+            if any(self._contradicts(run, found, query) for run in runs[position + 1 :]):
                 suspect = suspect or found.revision
                 is_bounded = True
                 continue
@@ -196,6 +188,20 @@ class TimelineQueries:
             answer.earliest_revision = answer.undated_revision
             answer.latest_revision = latest
         return result
+
+    def _contradicts(self, run: tuple[Moment, Moment], found: Moment, query: TimeQuery) -> bool:
+        """Return whether an earlier `run` shows that `found` may follow the requested time."""
+        first, last = run
+        time_us: int = query.time_us
+        # Recorded times may be up to STEP_US_MAX ahead of a clock that has stepped back.
+        if last.time_us <= query.now_us + STEP_US_MAX:
+            return time_us <= last.time_us or found.time_us + STEP_US_MAX < last.time_us
+        # The run ends in the future, so its times are the wrong ones. They count only if the query
+        # has the time of one of its entries, or the microsecond before, as copied from the history.
+        if first.time_us > time_us + 1:
+            return False
+        nearest, _ = self._search(first, last, time_us + 1)
+        return nearest.time_us >= time_us
 
     def _runs(self) -> Iterator[tuple[Moment, Moment]]:
         """Yield the first and the last readable entry of each run, newest run first. The number of

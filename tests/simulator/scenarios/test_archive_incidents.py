@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvorum import InvalidRequest
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.lookup import NotCovered, only_archive
 from kvorum._archive.segment_file import SegmentWriter
@@ -587,3 +588,29 @@ def test_restore_to_a_change_that_commits_after_a_save_includes_it(run):
         assert leases[items[b"k"].lease].remaining_ms == pytest.approx(100_000, abs=10)
 
     run(program)
+
+
+@pytest.mark.parametrize("is_archive", [False, True])
+def test_revert_before_a_change_whose_successor_is_dated_earlier_is_rejected(tmp_path, is_archive):
+    async def program(kv):
+        site = Site(kv, tmp_path / "archive")
+        source = site.root if is_archive else None
+        keys = [f"a/{number}" for number in range(8)]
+        await kv.put_many(dict.fromkeys(keys, "0"))
+        await save(site)
+        cluster.set_leader_error(0.2)
+        await kv.put("a/0", "666")
+        (mistake,) = await kv.history("a/0", limit=1)
+        await kv.increment("a/0")
+        cluster.set_leader_error(0)
+        async with kv.transaction() as t:
+            for key in keys:
+                t.increment(key, 1)
+        await save(site)
+        with pytest.raises(InvalidRequest, match="choose an earlier time"):
+            await kv.revert(prefix="a/", from_backup=source, before=mistake.time)
+        await kv.revert("a/0", from_backup=source, before=mistake.time)
+        assert (await kv.get("a/0")).value == b"0"
+
+    cluster = SimulatedSite(1, partitions=2)
+    cluster.run(program)

@@ -60,3 +60,33 @@ def test_past_inside_a_transaction_does_not_fetch_later_changes():
         assert max(fetched) < to_microseconds(middle) + 10_000_000
 
     run_client(program)
+
+
+@pytest.mark.parametrize("is_still_behind", [False, True])
+def test_time_of_a_change_that_occurs_twice_is_rejected(is_still_behind):
+    async def program(process):
+        async with process.client() as kv:
+            for number in range(22):
+                if number == 20:
+                    node.wall_offset -= 4
+                await kv.put("k", str(number))
+                await asyncio.sleep(0.3)
+            changes = (await kv.history("k"))[::-1]
+            repeated = changes[8:9]
+            if not is_still_behind:
+                repeated = changes[8:]
+                for _ in range(20):
+                    await kv.put("k", "later")
+                    await asyncio.sleep(0.3)
+            for change in repeated:
+                assert change in await kv.history("k", since=change.time)
+                for option in ("to", "before"):
+                    with pytest.raises(InvalidRequest, match="wrong clock"):
+                        await kv.revert("k", **{option: change.time})
+            await kv.revert("k", before=changes[5].time)
+            assert (await kv.get("k")).value == b"4"
+
+    with quiet_cluster(partitions=1) as setup:
+        (node,) = setup.cluster.members
+        node.wall_offset = DAY
+        setup.enter(program).start()

@@ -60,6 +60,23 @@ def test_time_selects_whole_transactions(first, second, keys):
         assert b"".join(one[0] for g in (1, 2) for one in changes.records(g)) == keys.encode()
 
 
+@pytest.mark.parametrize(
+    ("time_us", "keys"), [(30, b"ab"), (49, b"ab"), (50, b"abc"), (19, b"abc"), (40, b"abcde")]
+)
+def test_time_of_a_change_follows_the_revisions_if_a_new_leader_is_behind(tmp_path, time_us, keys):
+    page = page_of("a@10 b@30 c@50 d@20 e@40 f@60")
+    archive, file = Archive(DirectoryStore(tmp_path), "ab" * 16), io.BytesIO()
+    header = SegmentHeader(cluster_id=b"\xab" * 16, number=1, groups=[{"cut": 6, "through": 6}])
+    writer = SegmentWriter(file, header)
+    writer.page(1, page)
+    append(archive, header, file, writer.finish())
+    span = Index(archive).with_neighbors(header, time_us)
+    with closing(SelectedChanges(span.groups, time_us, None)) as changes:
+        changes.add(1, page)
+        changes.finish()
+        assert b"".join(key for key, _, _ in changes.records(1)) == keys
+
+
 def archive_of(root, clocks, cluster="ab" * 16, *, is_one_process=False):
     """Write a segment for each pair of the leaders' and the follower's time in seconds.
 
