@@ -17,7 +17,7 @@ from kvorum._core.route import Route
 from kvorum._core.routing import RoutingTable
 from kvorum._core.subscriptions import Reader
 from kvorum._core.watch_registry import FEEDS_PER_STREAM
-from kvorum._errors import DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
+from kvorum._errors import ClientClosed, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 from kvorum._io.connections import Connections
 from kvorum._io.countdown import Countdown
 from kvorum._io.environment import Environment
@@ -39,6 +39,9 @@ BACK_OFF_DOUBLINGS_MAX = 8
 """How often the delay after a conflict can double. The first delay is short, so that an occasional
 conflict is cheap. The longest is half a second, which spreads out many clients.
 """
+
+INTERRUPTIONS = (ClientClosed, DeadlineExceeded, Unavailable)
+"""The errors that end a request for a reason other than its content."""
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -290,8 +293,8 @@ class Caller:
     ) -> list[T]:
         """Wait for all `calls`, and return their results in order, or raise their `first_error`.
 
-        If a write succeeded, here or earlier (`has_written`), `Unavailable` and `DeadlineExceeded`
-        become `UnknownOutcome`, because they would claim that nothing was written.
+        If a write succeeded, here or earlier (`has_written`), the errors in `INTERRUPTIONS` become
+        `UnknownOutcome`, because they would claim that nothing was written.
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
@@ -301,7 +304,7 @@ class Caller:
         call, _ = calls[0]
         is_partial = isinstance(call, CommandCall) and (has_written or len(errors) < len(calls))
         # Subclasses such as Busy and DiskFull keep their type, because their remedy differs.
-        if is_partial and type(error) in (Unavailable, DeadlineExceeded):
+        if is_partial and type(error) in INTERRUPTIONS:
             raise partly_applied(
                 f"the {call.request} request was split into several commands and only some of them "
                 "were applied, so check which keys have changed before you retry",
@@ -309,16 +312,22 @@ class Caller:
             ) from error
         raise error
 
-    async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
+    async def finish_each(
+        self, start: Callable[[K], Pending[T]], subjects: Sequence[K], *, has_written: bool = False
+    ) -> list[T]:
         """Call `start` for each of `subjects`, in batches of `STEP_CALLS_MAX`, and return the
         results in order. If a batch fails, raise as `finish_all` does, and start no further batch.
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):
+            if has_written and (closed := self.connections.unusable):
+                raise partly_applied("only some of the request's commands were applied", closed)
             step = subjects[first : first + STEP_CALLS_MAX]
             self.dispatcher.pending.check_capacity(len(step))
             calls = [start(subject) for subject in step]
-            results += await self.finish_all(calls, has_written=first > 0)
+            results += await self.finish_all(calls, has_written=has_written)
+            call, _ = calls[0]
+            has_written = isinstance(call, CommandCall)
         return results
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:

@@ -19,14 +19,15 @@ import inspect
 import sys
 import warnings
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from functools import partial
 from types import FrameType
 from typing import Any, Generic, TypeVar
 
 from kvorum._errors import ClientClosed
 from kvorum._interrupts import is_interrupt
-from kvorum._io.caller import ignore_error
+from kvorum._io.caller import Caller, ignore_error
 from kvorum._io.green import Inbox, create_hub, current_greenlet, thread_id, thread_or_greenlet
 from kvorum._io.loop_runner import LoopRunner
 from kvorum._io.process import INHERITED, UWSGI_WARNING, current_process, is_unsafe_uwsgi_master
@@ -159,6 +160,20 @@ _current_call: contextvars.ContextVar[LoopCall[Any]] = contextvars.ContextVar(
 def is_for_thread() -> bool:
     """Return whether the current coroutine was started by a method of the blocking `Client`."""
     return _current_call.get(None) is not None
+
+
+@contextmanager
+def close_as_error(caller: Caller) -> Iterator[None]:
+    """Turn the cancellation by `Client.close` into `ClientClosed`.
+
+    A call that waits after a write must handle that error, which claims that nothing was written.
+    """
+    try:
+        yield
+    except asyncio.CancelledError:
+        if is_for_thread() and (closed := caller.connections.unusable):
+            raise closed from None
+        raise
 
 
 def calling_thread() -> object:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from kvorum._core.results import LEASE, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from kvorum._errors import ClientClosed, KvorumError, LeaseNotFound, WrongLoop
 from kvorum._io.caller import Caller
+from kvorum._io.loop_thread import close_as_error
 from kvorum._kv.renewal import KeptAliveLease, Renewals
 from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query, Submission
 
@@ -48,18 +49,17 @@ async def wait_for_key_deletion(
     query.lease.lease = lease
     query.lease.limit = 1
     pause = DELETION_POLL_SECONDS / 16  # the first polls are quick, in case the delay is short
-    for group in groups:
-        while (remaining := deadline - loop.time()) > 0:
-            try:
+    # The revocation has succeeded, so it must not be reported as failed.
+    with suppress(KvorumError), close_as_error(caller):
+        for group in groups:
+            while (remaining := deadline - loop.time()) > 0:
                 info, _ = await caller.query(
                     caller.dispatcher.route(group), query, LEASE, remaining
                 )
-            except KvorumError:
-                return  # The revocation has succeeded, so it must not be reported as failed.
-            if info is None or not info.ending:
-                break
-            await asyncio.sleep(min(pause, deadline - loop.time()))
-            pause = min(2 * pause, DELETION_POLL_SECONDS)
+                if info is None or not info.ending:
+                    break
+                await asyncio.sleep(min(pause, deadline - loop.time()))
+                pause = min(2 * pause, DELETION_POLL_SECONDS)
 
 
 class LeaseKeeper:

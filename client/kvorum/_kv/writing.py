@@ -240,19 +240,22 @@ class WriteMethods(ClientBase):
         # `delete_id` links the steps in the history, so that an undo selects exactly this delete.
         has_id = not atomic and self._caller.dispatcher.directory.level >= RANGE_DELETE_IDS_LEVEL
         delete_id = self._caller.environment.randomness.getrandbits(64) if has_id else 0
+
+        def start_step(group: int) -> Pending[wire.DeleteRangeResult]:
+            batch = CommandBatch()
+            message = batch.submissions.add().delete_range
+            message.key, message.range_end = positions[group], range_end
+            message.previous = previous
+            message.atomic = atomic
+            message.id = delete_id
+            route = self._caller.dispatcher.route(group)
+            return self._caller.start_command(route, batch, DELETE_RANGE, timeout)
+
         # `positions` has the key at which the next step starts in each unfinished group.
         while positions:
-            calls = []
-            for group, position in positions.items():
-                batch = CommandBatch()
-                message = batch.submissions.add().delete_range
-                message.key, message.range_end = position, range_end
-                message.previous = previous
-                message.atomic = atomic
-                message.id = delete_id
-                route = self._caller.dispatcher.route(group)
-                calls.append(self._caller.start_command(route, batch, DELETE_RANGE, timeout))
-            responses = await self._caller.finish_all(calls, has_written=deleted > 0)
+            responses = await self._caller.finish_each(
+                start_step, list(positions), has_written=deleted > 0
+            )
             for response in responses:
                 deleted += response.deleted
                 revision = response.revision

@@ -138,10 +138,9 @@ class Queue:
         table, timeout = await caller.connect("put", timeout)
         route = caller.route(table, self._keys.job)
         responses: list[TxnResult] = []
+        start = partial(self._start_put, route, due_ms, timeout)
         for batch in _batches(contents):
-            caller.dispatcher.pending.check_capacity(len(batch))
-            calls = [self._start_put(route, due_ms, timeout, content) for content in batch]
-            responses += await caller.finish_all(calls, has_written=bool(responses))
+            responses += await caller.finish_each(start, batch, has_written=bool(responses))
         if due_ms is not None:
             Schedule.of(self._client, self._keys).invalidate()
         return [response.revision for response in responses]

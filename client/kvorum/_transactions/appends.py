@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 
 from kvorum._core.results import RECOVERED
 from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
-from kvorum._io.loop_thread import is_for_thread
+from kvorum._io.loop_thread import close_as_error
 from kvorum._kv.new_jobs import AnyQueue, NewJob
 from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId
 from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
@@ -44,7 +45,7 @@ async def until_appended(
     for group in groups:
         is_pending = True
         attempts = 0
-        try:
+        with suppress(KvorumError), close_as_error(caller):
             while is_pending and (seconds := deadline - loop.time()) > 0:
                 if attempts:
                     await caller.back_off(attempts, seconds)
@@ -55,10 +56,3 @@ async def until_appended(
                     caller.dispatcher.route(group), batch, RECOVERED, seconds
                 )
                 is_pending = await caller.finish(call) == PENDING
-        except KvorumError:
-            continue
-        except asyncio.CancelledError:
-            # `Client.close` cancels a call that sleeps, and would report `ClientClosed` for it.
-            if is_for_thread() and caller.connections.unusable:
-                return
-            raise

@@ -10,6 +10,7 @@ from typing import BinaryIO
 from kvorum._core.call import CommandCall
 from kvorum._core.results import PUT
 from kvorum._errors import (
+    ClientClosed,
     Compacted,
     Conflict,
     DiskFull,
@@ -21,6 +22,7 @@ from kvorum._errors import (
     RevertConflict,
 )
 from kvorum._io.caller import INTERRUPTIONS, partly_applied
+from kvorum._io.loop_thread import close_as_error
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline
@@ -266,7 +268,8 @@ class RevertMethods(KeyValue):
         for location in plan._batches:
             rows = [Row(*row) for row in plan._spool.read([location])]
             try:
-                conflicts += await self._write_batch(rows, is_atomic, timeout)
+                with close_as_error(self._caller):
+                    conflicts += await self._write_batch(rows, is_atomic, timeout)
             except KvorumError as error:
                 if not handled:
                     raise
@@ -282,7 +285,9 @@ class RevertMethods(KeyValue):
             if progress is not None and not was_rejected:
                 reported = progress(handled - len(conflicts))
                 if inspect.isawaitable(reported):
-                    await reported
+                    # If a batch remains, it fails and reports the partial revert.
+                    with suppress(ClientClosed), close_as_error(self._caller):
+                        await reported
         plan.conflicts = tuple(conflicts)
         if conflicts and not skip_conflicts:
             raise _conflict(plan, 0 if is_atomic else handled - len(conflicts))

@@ -6,7 +6,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
-from kvorum import Client, InvalidRequest
+import pytest
+
+from kvorum import Client, InvalidRequest, UnknownOutcome
 from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.appends import until_appended
 
@@ -60,3 +62,12 @@ def test_close_during_the_wait_for_committed_jobs_raises_no_error(cluster):
 
     with Client(cluster.endpoints, timeout=60) as kv:
         kv._thread.run(wait)
+
+
+def test_close_between_the_transactions_of_a_revert_raises_unknown_outcome(cluster):
+    with Client(cluster.endpoints, timeout=60) as kv:
+        point = kv.restore_point()
+        kv.put_many({f"{{reverted}}{number}": "" for number in range(501)})
+        plan = kv.revert(prefix="{reverted}", to=point, dry_run=True)
+        with pytest.raises(UnknownOutcome, match="500 of 501"):
+            kv.apply_revert(plan, progress=lambda _: kv.close())
