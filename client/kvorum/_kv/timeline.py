@@ -7,6 +7,7 @@ either a revision or a time.
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 
@@ -16,6 +17,7 @@ from kvorum._errors import (
     DeadlineExceeded,
     FutureRevision,
     InvalidRequest,
+    PermissionDenied,
     SeveralPartitions,
     Unavailable,
 )
@@ -167,10 +169,35 @@ class Timeline:
         """Return a point after all earlier writes and before all later ones."""
         if len(self.groups) == 1:
             return (await self.now())[self.groups[0]]
-        clocks = [result.now_us for result in (await self.query_time(0)).values()]
+        written_us = 0
+        with suppress(PermissionDenied):  # write permission is enough to read the clocks
+            written_us = await self._future_change_us()
+        clocks = await self._clocks()
+        if written_us > max(clocks) + CLOCK_SKEW_US_MAX:
+            raise InvalidRequest(
+                f"a change is dated {_text(written_us)}, but the cluster's clock shows "
+                f"{_text(max(clocks))}; correct the wrong clock, or save a backup instead"
+            )
+        point_us = max(written_us, *clocks)
         # Wait until the slowest clock has passed the result, so that later writes get later times.
-        await asyncio.sleep((max(clocks) - min(clocks) + 1) / 1e6)
-        return from_microseconds(max(clocks))
+        await asyncio.sleep((point_us - min(clocks) + 1) / 1e6)
+        return from_microseconds(point_us)
+
+    async def _clocks(self) -> list[int]:
+        return [result.now_us for result in (await self.query_time(0)).values()]
+
+    async def _future_change_us(self) -> int:
+        """Return the time of the last change that the current time does not select, or 0.
+
+        Such a change exists after a clock was set back, or if a new leader's clock is behind.
+        """
+        latest_us = 0
+        for group, result in (await self.query_time(max(await self._clocks()))).items():
+            async for change in self.changes(
+                group, after=lower_bound(result), limit=1, keys_only=True, allow_compacted=True
+            ):
+                latest_us = max(latest_us, change.time_us)
+        return latest_us
 
     async def readable_point(self, point: datetime) -> datetime:
         """Return a time that `at` accepts for the state at `point`, a result of `restore_point`.
@@ -195,7 +222,7 @@ class Timeline:
     async def _check_own_clock(self, point: RelativeTime) -> None:
         """Reject an age such as "10m ago" if this machine's clock disagrees with the leader's."""
         sent_us = time.time_ns() // 1000
-        leader_us = max(result.now_us for result in (await self.query_time(0)).values())
+        leader_us = max(await self._clocks())
         now_us = time.time_ns() // 1000
         if not sent_us - CLOCK_SKEW_US_MAX <= leader_us <= now_us + CLOCK_SKEW_US_MAX:
             raise InvalidRequest(
@@ -307,6 +334,12 @@ class Timeline:
                 request.limit = limit - count
             else:
                 request.limit = 0  # full pages skip the changes after `until` faster
+
+
+def lower_bound(result: TimeResult) -> int:
+    """Return a revision that had been reached at the time of `result`, or 0 if none is known."""
+    # The time is either resolved, or ambiguous after a wrong clock, or before all dated revisions.
+    return result.revision or result.earliest_revision or result.undated_revision
 
 
 def _text(time_us: int) -> str:

@@ -74,6 +74,10 @@ class RevertMethods(KeyValue):
         Returns:
             A revision, or the cluster's time if the prefix spans partitions.
 
+        Raises:
+            InvalidRequest: If the prefix spans partitions, and a leader's clock is more than five
+                seconds behind another leader's clock or the time of the last change.
+
         Example::
 
             point = await kv.restore_point(prefix="trial/")

@@ -12,9 +12,8 @@ from functools import partial
 from kvorum._core.results import GET
 from kvorum._errors import Compacted
 from kvorum._kv.reading import scan_groups
-from kvorum._kv.timeline import Revisions, Timeline, item_at, misordered_error
+from kvorum._kv.timeline import Revisions, Timeline, item_at, lower_bound, misordered_error
 from kvorum._types import Item
-from kvorum._undo.target import lower_bound
 from kvorum_proto.command_pb2 import HistoryEvent, Query
 from kvorum_proto.times import from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX

@@ -10,7 +10,7 @@ from functools import partial
 
 from kvorum._core.results import GET
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
-from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
+from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, lower_bound, unix_time_hint
 from kvorum._types import Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
@@ -128,12 +128,6 @@ async def changes_between(
         ):
             if after_us < change.time_us <= until_us:
                 yield change
-
-
-def lower_bound(result: TimeResult) -> int:
-    """Return a revision that had been reached at the time of `result`, or 0 if none is known."""
-    # The time is either resolved, or ambiguous after a wrong clock, or before all dated revisions.
-    return result.revision or result.earliest_revision or result.undated_revision
 
 
 async def _resolve(timeline: Timeline, group: int, time_us: int) -> TimeResult:

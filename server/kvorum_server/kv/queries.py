@@ -112,7 +112,7 @@ class Queries:
             case "history":
                 return self._timeline.history(query.history, log_time)
             case "time":
-                return self._timeline.revision_at(query.time)
+                return self._timeline.revision_at(query.time, log_time)
             case "changes":
                 return self._changes(query.changes, log_time)
             case "transactions":

@@ -18,7 +18,14 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.rows import EVENT_KEY, REVISION_MAX, events, mod_revision
+from kvorum_server.kv.rows import (
+    EVENT_KEY,
+    EVENT_ROW,
+    HAS_TRAILER,
+    REVISION_MAX,
+    events,
+    mod_revision,
+)
 from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.event_search import CURSOR, EventSearch
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
@@ -38,6 +45,15 @@ class Moment(NamedTuple):
     """The entry's Unix time."""
     run_start: int = 0
     """The first revision of the entry's run."""
+    log_time: int = 0
+
+
+def _was_repeated(time_us: int, earlier: Moment, later: Moment) -> bool:
+    """Return whether a clock was set back between two moments and may then have shown `time_us`."""
+    if earlier.time_us <= later.time_us + STEP_US_MAX:
+        return False
+    elapsed_us = (later.log_time - earlier.log_time + 1) * 1000
+    return later.time_us - elapsed_us <= time_us <= later.time_us
 
 
 def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
@@ -133,7 +149,7 @@ class TimelineQueries:
                 )
                 fill_item(change.item, key, version, keys_only=query.keys_only)
 
-    def revision_at(self, query: TimeQuery) -> Result:
+    def revision_at(self, query: TimeQuery, log_time: int) -> Result:
         """Return the revision that was current at ``query.time_us``, unless that is uncertain.
 
         The runs are searched newest first. If their times contradict each other, the result instead
@@ -145,10 +161,14 @@ class TimelineQueries:
         answer.now_us = query.now_us
         runs = list(self._runs())
         ceiling_us = query.now_us  # the earliest time of the newer runs
+        now = Moment(time_us=query.now_us, log_time=log_time)
+        is_repeated = False  # whether the time may have occurred again after the run
         suspect = 0  # the revision whose time is probably wrong
         latest = self._versions.revision  # the upper end of the uncertain range
         is_bounded = False  # whether `suspect` and `latest` are final
         for position, (first, last) in enumerate(runs):
+            successor = runs[position - 1][0] if position else now
+            is_repeated = is_repeated or _was_repeated(query.time_us, last, successor)
             found = Moment()
             following = first
             if first.time_us <= query.time_us:
@@ -156,7 +176,7 @@ class TimelineQueries:
             if following.revision and not is_bounded:
                 # A revision that is dated after a later one may have been written before the
                 # requested time, although its date says otherwise.
-                if following.time_us > ceiling_us + CLOCK_SKEW_US_MAX:
+                if is_repeated or following.time_us > ceiling_us + CLOCK_SKEW_US_MAX:
                     suspect = following.revision
                 else:
                     suspect = 0
@@ -232,4 +252,5 @@ class TimelineQueries:
             return Moment()
         trailer = trailer_of(row[1])
         last_revision = EVENT_KEY.unpack_from(row[0], PREFIX_BYTES)[0]
-        return Moment(last_revision, trailer.time_us, trailer.run_start)
+        log_time = EVENT_ROW.unpack_from(row[1])[0] % HAS_TRAILER
+        return Moment(last_revision, trailer.time_us, trailer.run_start, log_time)

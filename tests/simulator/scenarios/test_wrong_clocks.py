@@ -27,7 +27,7 @@ def test_misdated_write_blocks_only_reverts_that_select_its_key(error, position)
                     await kv.put("other", "")
                     node.wall_offset -= error
                 else:
-                    point = await kv.restore_point()
+                    point = await kv.restore_point(prefix="app/")
             await kv.delete_range(prefix="app/")
             assert (await kv.revert(prefix="app/", to=point)).restored == len(KEYS)
             with pytest.raises(InvalidRequest, match=r"wrong clock.*choose another time"):
@@ -85,6 +85,56 @@ def test_time_of_a_change_that_occurs_twice_is_rejected(is_still_behind):
                         await kv.revert("k", **{option: change.time})
             await kv.revert("k", before=changes[5].time)
             assert (await kv.get("k")).value == b"4"
+
+    with quiet_cluster(partitions=1) as setup:
+        (node,) = setup.cluster.members
+        node.wall_offset = DAY
+        setup.enter(program).start()
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.parametrize("step", [0.5, 3, 20])
+def test_restore_point_after_a_clock_step_follows_all_writes_or_fails(step, is_transaction):
+    async def program(process):
+        async with process.client() as kv:
+            await kv.put_many(dict.fromkeys(KEYS, "old"))
+            await asyncio.sleep(30)
+            if is_transaction:
+                async with kv.transaction() as t:
+                    for key in KEYS:
+                        t.put(key, "new")
+            else:
+                await kv.put_many(dict.fromkeys(KEYS, "new"))
+            node.wall_offset -= step
+            if step > 5:
+                with pytest.raises(InvalidRequest, match="wrong clock"):
+                    await kv.restore_point()
+                return
+            point = await kv.restore_point()
+            await kv.delete_range(prefix="app/")
+            await kv.revert(prefix="app/", to=point)
+            assert [item.value async for item in kv.scan(prefix="app/")] == [b"new"] * len(KEYS)
+
+    with quiet_cluster(partitions=2) as setup:
+        (node,) = setup.cluster.members
+        node.wall_offset = DAY
+        setup.enter(program).start()
+
+
+def test_time_between_a_clock_step_and_the_next_write_is_rejected():
+    async def program(process):
+        async with process.client() as kv:
+            for number in range(30):
+                await kv.put("k", str(number))
+                await asyncio.sleep(1)
+            node.wall_offset -= 20
+            shown = node.clock() + node.wall_offset
+            await asyncio.sleep(2)
+            for _ in range(2):
+                with pytest.raises(InvalidRequest, match="wrong clock"):
+                    await kv.get("k", revision=f"@{shown:.3f}")
+                assert await kv.get("k", revision=f"@{shown - 2:.3f}")
+                await kv.delete("k")
 
     with quiet_cluster(partitions=1) as setup:
         (node,) = setup.cluster.members
