@@ -222,7 +222,8 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
             # An interrupt can arrive before the release was created or posted, so do both here.
             if pending is None:
                 pending = self._thread.call(self._bind(method, args, kwargs))
-            if not pending.is_over:
+            # The loop of a closing client could still commit a transaction after `ClientClosed`.
+            if not (pending.is_over or self._thread.is_closed):
                 try:
                     # Post first, because a second signal can raise an exception after any call.
                     self._thread.posted.put(pending.begin)

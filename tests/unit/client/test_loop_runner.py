@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from kvorum import UnknownOutcome
+from kvorum import ClientClosed, UnknownOutcome
+from kvorum._blocking import Blocking, releasing
 from kvorum._io import process
 from kvorum._io.green import Inbox, thread_id
 from kvorum._io.loop_runner import LoopRunner
@@ -57,3 +58,22 @@ def test_close_does_not_replace_the_error_of_an_ended_request():
     thread = LoopThread(close, is_holding=lambda: False)
     with pytest.raises(UnknownOutcome):
         thread.run(commit)
+
+
+def test_exit_that_raises_client_closed_does_not_run_in_the_background():
+    commits = []
+    may_close = asyncio.Event()
+
+    async def start_closing():
+        thread.close()
+
+    async def commit(transaction):
+        commits.append(transaction)
+
+    thread = LoopThread(may_close.wait, is_holding=lambda: False)
+    thread.run(start_closing)
+    with pytest.raises(ClientClosed):
+        releasing(commit)(Blocking("transaction", thread))
+    thread.post(may_close.set)
+    thread.close()
+    assert not commits
