@@ -275,8 +275,7 @@ class AsyncClient(
             await kv.close()
         """
         self._caller.connections.check_loop()
-        if "_recipes" in vars(self):  # `_recipes` is created on first use
-            self._recipes.leases.close()
+        self._recipes.leases.close()
         try:
             await self._caller.connections.close()
         finally:

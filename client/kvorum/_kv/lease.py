@@ -221,6 +221,7 @@ class Lease:
                 leases.revoke(group, lease_id)
         if self._has_ended(lease_id):
             return
+        leases.check_open()
         self._unconfirmed.remove(group)
         self._parts[group] = leases.keep(
             group, lease_id, ttl=self.ttl, since=since, ended=self._part_ended

@@ -77,10 +77,15 @@ class LeaseKeeper:
         """Return whether any lease is being renewed. Thread-safe."""
         return bool(self._renewals)
 
-    def new_id(self) -> int:
+    def check_open(self) -> None:
+        """Raise `ClientClosed` after `close`. Call this before and after a grant, because a closed
+        keeper would neither renew the lease nor report its loss.
+        """
         if self._is_closed:
-            # A recipe that lost its lease to `close` must not acquire a new one and leak it.
             raise ClientClosed("the client is closed; create a new one")
+
+    def new_id(self) -> int:
+        self.check_open()
         return self.caller.environment.randomness.getrandbits(LEASE_BITS) | MANAGED_LEASE_MIN
 
     def now(self) -> float:

@@ -212,6 +212,7 @@ async def send_grant(
     try:
         response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
         since = await leases.renew_if_late(group, lease, ttl=ttl_ms / 1000, since=since)
+        leases.check_open()
     except BaseException as error:
         if undo is not None:
             undo()
