@@ -103,6 +103,7 @@ from kvorum_proto.wire.txns import has_write_options
 T = TypeVar("T")
 
 PAGE_ITEMS = 1000
+WRITE_POLL_SECONDS = 0.001
 NOTE_SECONDS_MAX = 1.0
 """How long a `with` block delays its exception to find out whether its reads were stale."""
 
@@ -153,7 +154,11 @@ class Transaction:
         """The retry state of `run_transaction`; None for a transaction that runs once."""
         self._parts = Parts()
         self._writing = RLock()
-        """Orders the writes of a blocking client's threads, and the start of the commit."""
+        """Orders the writes of a blocking client's threads, and the start of the commit.
+
+        The loop's thread must never block on this lock, because a signal handler may interrupt a
+        write and then wait for the loop.
+        """
         self._fences = fences
         self._loss = loss
         """The error for the commit to raise, if a hold was lost before the transaction started."""
@@ -546,7 +551,9 @@ class Transaction:
         self._completions.append(completion)
         completion.transactions += 1
         for key in completion.keys:
-            self._write(key, Delete(key))
+            self._parts.write(key, Delete(key))  # in the loop's thread, so without `_writing`
+            self._expect_commit(key[:60])
+        self._blocks.write_count += 1
 
     def _write(self, key: bytes, write: Write) -> None:
         with self._writing:
@@ -593,8 +600,10 @@ class Transaction:
             if error is None and not self._is_committed:
                 raise InvalidRequest("the transaction has ended with an error; start a new one")
             return
-        with self._writing:
-            self._is_over = True
+        self._is_over = True
+        # A cancelled transaction sends nothing, and `Client.close` may be waiting for it.
+        if not isinstance(error, asyncio.CancelledError):
+            await self._wait_for_writes()
         if error is not None:
             await self._abort(error)
             return
@@ -619,6 +628,12 @@ class Transaction:
             completion.is_committed = True
         for completion in self._returned:  # jobs that this attempt may have chosen not to finish
             completion.failure = None
+
+    async def _wait_for_writes(self) -> None:
+        """Wait for a write that another thread has started before `_is_over` was set."""
+        while not self._writing.acquire(blocking=False):
+            await asyncio.sleep(WRITE_POLL_SECONDS)
+        self._writing.release()
 
     async def _abort(self, error: BaseException) -> None:
         try:

@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from kvorum import Client, InvalidRequest, UnknownOutcome
+from kvorum import Client, ClientClosed, InvalidRequest, UnknownOutcome
 from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.appends import until_appended
 
@@ -71,3 +71,29 @@ def test_close_between_the_transactions_of_a_revert_raises_unknown_outcome(clust
         plan = kv.revert(prefix="{reverted}", to=point, dry_run=True)
         with pytest.raises(UnknownOutcome, match="500 of 501"):
             kv.apply_revert(plan, progress=lambda _: kv.close())
+
+
+def test_signal_handler_can_close_the_client_during_a_write(cluster):
+    def write(transaction):
+        with transaction._original._writing:  # where a signal can interrupt `put`
+            kv.close()
+
+    with Client(cluster.endpoints) as kv, pytest.raises(ClientClosed):
+        kv.run_transaction(write)
+
+
+def test_interrupted_write_does_not_block_the_event_loop(cluster):
+    with Client(cluster.endpoints, timeout=60) as kv, ThreadPoolExecutor(1) as pool:
+        queue = kv.queue("interrupted write")
+        queue.put("")
+        with queue.take() as job:
+            transaction = kv.transaction().__enter__()
+            with transaction._original._writing:
+                transaction.finish(job)
+                commit = pool.submit(transaction.__exit__, None, None, None)
+                while not transaction._original._is_over:
+                    kv.get("key")
+                kv.get("key")
+                assert not commit.done()
+            commit.result()
+        assert queue.size() == 0
