@@ -183,6 +183,13 @@ class Owner:
             return False
         return getattr(self._task(), "_fut_waiter", None) in _dependent_futures(caller._task())
 
+    def is_starting(self, caller: "Owner") -> bool:
+        """Return whether this owner's task is running the first step of `caller`'s eager task."""
+        task = self.running_task()
+        if task is None or self._task is caller._task:
+            return False
+        return bool(getattr(task.get_coro(), "cr_running", False))
+
     def is_in_other_pool(self, other: "Owner") -> bool:
         if self._pool_call is None or other._pool_call is None:
             return False

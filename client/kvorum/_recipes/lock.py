@@ -544,6 +544,9 @@ class Lock:
         self._client.caller.connections.check_loop()
         caller = Owner.of_caller()
         related = self._related(caller)
+        if any(hold.is_block and hold.owner.is_starting(caller) for hold in related):
+            await asyncio.sleep(0)  # `has_delegated_to` needs the block to await this task
+            related = self._related(caller)
         acquired = [hold for hold in related if hold.is_from_acquire and not hold.is_disowned]
         # An owner ends its `acquire` before its block or its disowned hold. A child task must not
         # end its parent's block, unless the parent has made this call and awaits it.

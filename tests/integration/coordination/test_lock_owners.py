@@ -664,3 +664,17 @@ def test_fenced_write_to_another_partition_works_with_eager_tasks():
 
     with Cluster(1, partitions=2) as cluster:
         asyncio.run(program())
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks need Python 3.12")
+def test_block_releases_through_shield_with_eager_tasks(cluster):
+    async def program():
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        async with AsyncClient(cluster.endpoints, timeout=30) as kv:
+            async with kv.lock("eager release") as lock:
+                await asyncio.shield(lock.release())
+                assert not await lock.locked()
+                await asyncio.shield(lock.acquire())
+            assert not await lock.locked()
+
+    asyncio.run(program())
