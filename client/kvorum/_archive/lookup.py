@@ -8,7 +8,7 @@ from contextlib import suppress
 from copy import deepcopy
 from itertools import pairwise
 from pathlib import Path
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.objects import Archive, ArchiveSegment
@@ -125,6 +125,31 @@ class _SearchedArchive(Archive):
             raise
 
 
+class _NamedChange(NamedTuple):
+    """A change at the target time, or one microsecond later, as `before` selects it."""
+
+    group: int
+    revision: int
+    dated_later: int
+    """The last revision that precedes the change but has a later time, or 0. A new leader whose
+    clock is behind causes this order.
+    """
+
+
+def _joined(
+    first: SegmentHeader, last: SegmentHeader, named: Iterable[_NamedChange]
+) -> SegmentHeader:
+    """Return one header for the segments from `first` to `last`."""
+    joined = deepcopy(last)
+    joined.base.CopyFrom(first.base)
+    for bounds, earliest in zip(joined.groups, first.groups, strict=True):
+        bounds.floor = earliest.floor
+    for change in named:
+        bounds = joined.groups[change.group - 1]
+        bounds.floor = max(bounds.floor, min(change.dated_later, bounds.cut))
+    return joined
+
+
 class Index:
     """Searches the segments of `archive` that have not expired."""
 
@@ -203,51 +228,50 @@ class Index:
 
     def with_neighbors(self, header: SegmentHeader, time_us: int) -> SegmentHeader:
         """Return one header for the segment `header` and the adjacent segments near `time_us`."""
-        first, last = self._span(header, time_us)
-        joined = deepcopy(last)
-        joined.base.CopyFrom(first.base)
-        for bounds, earliest in zip(joined.groups, first.groups, strict=True):
-            bounds.floor = earliest.floor
-        for group, preceding in self._named_changes(first, last, time_us):
-            bounds = joined.groups[group - 1]
-            bounds.floor = max(bounds.floor, min(preceding, bounds.cut))
-        return joined
+        span = self._span(header, time_us)
+        return _joined(span[0], span[-1], self._named_changes(span, time_us))
 
-    def names_change(self, header: SegmentHeader, time_us: int) -> bool:
-        """Return whether `time_us` is the time of a change, or the microsecond before one."""
-        first, last = self._span(header, time_us)
-        return next(self._named_changes(first, last, time_us), None) is not None
+    def with_named_changes(self, header: SegmentHeader, time_us: int) -> SegmentHeader | None:
+        """Like `with_neighbors`, but stop at the changes that `time_us` names. Return None if it
+        names none.
 
-    def _named_changes(
-        self, first: SegmentHeader, last: SegmentHeader, time_us: int
-    ) -> Iterator[tuple[int, int]]:
-        """Yield a partition and a revision for each change that `time_us` names.
-
-        The revision is the last one that precedes the change but has a later time, or 0. A new
-        leader whose clock is behind causes this order.
+        Later saves must not affect the result, because all machines must restore the same state.
         """
+        span = self._span(header, time_us)
+        named = list(self._named_changes(span, time_us))
+        if not named:
+            return None
+        for last in span[span.index(header) :]:
+            if all(change.revision <= last.groups[change.group - 1].cut for change in named):
+                break
+        return _joined(span[0], last, named)
+
+    def _named_changes(self, span: list[SegmentHeader], time_us: int) -> Iterator[_NamedChange]:
         dated_later: dict[int, int] = {}
-        for read in self.archive.read_ahead(range(first.number, last.number + 1)):
+        for read in self.archive.read_ahead(range(span[0].number, span[-1].number + 1)):
             with suppress(Damaged):  # the restore may not need this segment
                 for group, page in self.archive.pages(read.result()):
                     for change in page.changes:
+                        revision = change.item.mod_revision
                         if change.time_us > time_us + 1:
-                            dated_later[group] = change.item.mod_revision
+                            dated_later[group] = revision
                         elif change.time_us >= time_us:
-                            yield group, dated_later.get(group, 0)
+                            yield _NamedChange(group, revision, dated_later.get(group, 0))
 
-    def _span(self, header: SegmentHeader, time_us: int) -> tuple[SegmentHeader, SegmentHeader]:
-        """Return the first and last segment around `header` that may have a change at `time_us`.
+    def _span(self, header: SegmentHeader, time_us: int) -> list[SegmentHeader]:
+        """Return the segments around `header` that may have a change at `time_us`.
 
         A segment is dated by the median of the leaders' clocks. A change is dated by its own
         leader's clock, and before it commits.
         """
-        first = last = header
-        while first.since_us > time_us - CLOCK_SKEW_US_MAX and (other := self._neighbor(first, -1)):
-            first = other
-        while last.time_us < time_us + CLOCK_SKEW_US_MAX and (other := self._neighbor(last, 1)):
-            last = other
-        return first, last
+        span = [header]
+        earliest_us = time_us - CLOCK_SKEW_US_MAX
+        latest_us = time_us + CLOCK_SKEW_US_MAX
+        while span[0].since_us > earliest_us and (other := self._neighbor(span[0], -1)):
+            span.insert(0, other)
+        while span[-1].time_us < latest_us and (other := self._neighbor(span[-1], 1)):
+            span.append(other)
+        return span
 
     def _neighbor(self, header: SegmentHeader, step: int) -> SegmentHeader | None:
         """Return the adjacent segment, unless it is damaged or expired, or either one has a gap."""

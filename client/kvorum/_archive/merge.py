@@ -51,7 +51,7 @@ class Merge:
     history_of: KeyFilter | None = None
     """See `SelectedChanges`."""
     span: SegmentHeader | None = None
-    """The result of `Index.with_neighbors`. It replaces `target` as the source of the keys."""
+    """One header for `target` and adjacent segments. If set, it is the source of the keys."""
 
     @property
     def _source(self) -> SegmentHeader:

@@ -48,8 +48,11 @@ def archived_state(
     if not time_us:
         time_us = target.time_us
     # A time that was copied from the history must select the changes as the history lists them.
-    is_from_history = history_of or (to and index.names_change(target, time_us))
-    span = index.with_neighbors(target, time_us) if is_from_history else None
+    span = None
+    if history_of:
+        span = index.with_neighbors(target, time_us)
+    elif to:
+        span = index.with_named_changes(target, time_us)
     archive = index.archive
     with ExitStack() as kept:
         # After a failed write, closing the file fails too, so that must happen in `scratch_errors`.

@@ -614,3 +614,26 @@ def test_revert_before_a_change_whose_successor_is_dated_earlier_is_rejected(tmp
 
     cluster = SimulatedSite(1, partitions=2)
     cluster.run(program)
+
+
+@pytest.mark.parametrize("sync_delay", [0, 500_000])
+def test_later_saves_do_not_alter_the_state_at_the_time_of_a_change(run, sync_delay):
+    # Each machine of a restore derives the cluster id from this file.
+    async def program(cluster, site):
+        kv = site.kv
+        cluster.store_delay = 0.0001
+        follower = await site.follower()
+        await site.write(follower, "1")
+        await kv.put("k", "2")
+        cluster.node.sync_delay = sync_delay
+        await asyncio.gather(kv.put("k", "good", ttl=100), follower.step())
+        cluster.node.sync_delay = 0
+        (good,) = await kv.history("k", limit=1)
+        files = set()
+        for value in "abc":
+            await site.write(follower, value)
+            with archived_state(str(site.root), good.time, site.warnings.append) as state:
+                files.add(state.file.read())
+        assert len(files) == 1
+
+    run(program)
