@@ -3,7 +3,7 @@
 import importlib.util
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from itertools import pairwise
@@ -129,7 +129,6 @@ class _NamedChange(NamedTuple):
     """A change at the target time, or one microsecond later, as `before` selects it."""
 
     group: int
-    revision: int
     dated_later: int
     """The last revision that precedes the change but has a later time, or 0. A new leader whose
     clock is behind causes this order.
@@ -229,34 +228,46 @@ class Index:
     def with_neighbors(self, header: SegmentHeader, time_us: int) -> SegmentHeader:
         """Return one header for the segment `header` and the adjacent segments near `time_us`."""
         span = self._span(header, time_us)
-        return _joined(span[0], span[-1], self._named_changes(span, time_us))
+        named, _ = self._search(span, time_us)
+        return _joined(span[0], span[-1], named)
 
     def with_named_changes(self, header: SegmentHeader, time_us: int) -> SegmentHeader | None:
-        """Like `with_neighbors`, but stop at the changes that `time_us` names. Return None if it
-        names none.
+        """Like `with_neighbors`, but stop at the last segment that the state at `time_us` needs.
+        Return None if that time names no change.
 
         Later saves must not affect the result, because all machines must restore the same state.
         """
         span = self._span(header, time_us)
-        named = list(self._named_changes(span, time_us))
+        named, needed = self._search(span, time_us)
         if not named:
             return None
         for last in span[span.index(header) :]:
-            if all(change.revision <= last.groups[change.group - 1].cut for change in named):
+            if all(revision <= last.groups[group - 1].cut for group, revision in needed.items()):
                 break
         return _joined(span[0], last, named)
 
-    def _named_changes(self, span: list[SegmentHeader], time_us: int) -> Iterator[_NamedChange]:
+    def _search(
+        self, span: list[SegmentHeader], time_us: int
+    ) -> tuple[list[_NamedChange], dict[int, int]]:
+        """Return the changes that `time_us` names, and the last revision of each partition that
+        is named, or was written or prepared by that time.
+        """
+        named = []
+        needed = {}
         dated_later: dict[int, int] = {}
         for read in self.archive.read_ahead(range(span[0].number, span[-1].number + 1)):
             with suppress(Damaged):  # the restore may not need this segment
                 for group, page in self.archive.pages(read.result()):
                     for change in page.changes:
                         revision = change.item.mod_revision
+                        was_prepared = 0 < change.author.started_us <= time_us
+                        if was_prepared or change.time_us <= time_us + 1:
+                            needed[group] = revision
                         if change.time_us > time_us + 1:
                             dated_later[group] = revision
                         elif change.time_us >= time_us:
-                            yield _NamedChange(group, revision, dated_later.get(group, 0))
+                            named.append(_NamedChange(group, dated_later.get(group, 0)))
+        return named, needed
 
     def _span(self, header: SegmentHeader, time_us: int) -> list[SegmentHeader]:
         """Return the segments around `header` that may have a change at `time_us`.

@@ -77,6 +77,22 @@ def test_time_of_a_change_follows_the_revisions_if_a_new_leader_is_behind(tmp_pa
         assert b"".join(key for key, _, _ in changes.records(1)) == keys
 
 
+@pytest.mark.parametrize(("write", "last"), [("y@4", 2), ("y@9:T@4", 2), ("y@9", 1)])
+def test_time_of_a_change_includes_earlier_writes_of_a_later_save(tmp_path, write, last):
+    # A save reads the partitions at different moments, so it can have x but not an earlier y.
+    archive = Archive(DirectoryStore(tmp_path), "ab" * 16)
+    for number, text in enumerate(["x@5", write, "z@25"], 1):
+        groups = [{"cut": int(group <= number)} for group in (1, 2, 3)]
+        header = SegmentHeader(
+            cluster_id=b"\xab" * 16, number=number, time_us=10 * number, groups=groups
+        )
+        file = io.BytesIO()
+        writer = SegmentWriter(file, header)
+        writer.page(number, page_of(text))
+        append(archive, header, file, writer.finish())
+    assert Index(archive).with_named_changes(archive.segment(1).header, 5).number == last
+
+
 def archive_of(root, clocks, cluster="ab" * 16, *, is_one_process=False):
     """Write a segment for each pair of the leaders' and the follower's time in seconds.
 
