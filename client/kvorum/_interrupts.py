@@ -1,4 +1,4 @@
-"""Distinguish interrupts from ordinary errors.
+"""Distinguish interrupts from ordinary errors, and acquire thread locks despite interrupts.
 
 The time limits of Celery and RQ are plain exceptions that a signal handler raises once. The SDK
 must neither retry after an interrupt nor replace it, because the application would never see it.
@@ -6,9 +6,19 @@ must neither retry after an interrupt nor replace it, because the application wo
 
 import inspect
 import signal
+from collections.abc import Callable
 from itertools import pairwise
 from traceback import walk_tb
 from types import FrameType
+
+
+def acquire_into(acquired: list[bool], acquire: Callable[[bool], bool]) -> None:
+    """Call a thread lock's `acquire`, and append to `acquired` before a signal handler can run.
+
+    `with lock:` is not safe in Python 3.14, which can run a handler between the acquisition and the
+    block. If that handler raises, the lock is never released.
+    """
+    acquired.extend(map(acquire, [True]))  # no bytecode runs between the two steps
 
 
 def is_interrupt(error: BaseException) -> bool:

@@ -47,7 +47,8 @@ class _PoolCall(NamedTuple):
 
     def has_returned(self) -> bool:
         future = self.future()
-        return future is None or future.done()
+        # `Future.done` acquires a lock, which an interrupt can leave held.
+        return future is None or future._state == "FINISHED"
 
 
 class CallerVar(Generic[T]):

@@ -6,11 +6,12 @@ could act between them.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, ContextDecorator, asynccontextmanager
 from threading import Lock
 
 from kvorum._errors import StaleToken
+from kvorum._interrupts import acquire_into
 from kvorum._io.loop_lock import LoopLock
 
 POLL_SECONDS = 0.001
@@ -70,8 +71,7 @@ class FencedResource:
                 f"token {newest}"
             )
 
-    @contextmanager
-    def access(self, token: int) -> Iterator[None]:
+    def access(self, token: int) -> AbstractContextManager[None, None]:
         """Check a fencing token, and run a `with` block with exclusive access to the resource.
 
         In a coroutine, the block must not await, because another task's `access` would then block
@@ -92,9 +92,7 @@ class FencedResource:
             with kv.lock("report") as lock, resource.access(lock.token):
                 print("writing the report")
         """
-        with self._inside:
-            self._admit(token)
-            yield
+        return _Access(self, token)
 
     @asynccontextmanager
     async def access_async(self, token: int) -> AsyncIterator[None]:
@@ -124,3 +122,38 @@ class FencedResource:
                 yield
             finally:
                 self._inside.release()
+
+
+class _ExitOfLock:
+    """A descriptor for `__exit__` that returns the thread lock's own method.
+
+    A signal handler can raise before the first line of a Python method, but not of a C method.
+    """
+
+    def __get__(self, access: "_Access | None", kind: type) -> Callable[..., None]:
+        if access is None:  # looked up on the class, as `ExitStack` does
+            return lambda access, *error: access.__exit__(*error)
+        return access.resource._inside.__exit__
+
+
+class _Access(ContextDecorator):
+    """The result of `FencedResource.access`.
+
+    An interrupted `contextmanager` would keep the resource locked as long as the exception exists.
+    """
+
+    def __init__(self, resource: FencedResource, token: int) -> None:
+        self.resource = resource
+        self._token = token
+
+    def __enter__(self) -> None:
+        acquired: list[bool] = []
+        try:
+            acquire_into(acquired, self.resource._inside.acquire)
+            self.resource._admit(self._token)
+        except BaseException:
+            if acquired:
+                self.resource._inside.release()
+            raise
+
+    __exit__ = _ExitOfLock()

@@ -51,7 +51,7 @@ from kvorum._errors import (
     Unavailable,
     UnknownOutcome,
 )
-from kvorum._interrupts import is_interrupt
+from kvorum._interrupts import acquire_into, is_interrupt
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
@@ -556,10 +556,15 @@ class Transaction:
         self._blocks.write_count += 1
 
     def _write(self, key: bytes, write: Write) -> None:
-        with self._writing:
+        acquired: list[bool] = []
+        try:
+            acquire_into(acquired, self._writing.acquire)
             self._check_open()
             self._parts.write(key, write)
             self._blocks.write_count += 1
+        finally:
+            if acquired:
+                self._writing.release()
         self._expect_commit(key[:60])  # the warning quotes the start of the key
 
     def _expect_commit(self, written: object) -> None:

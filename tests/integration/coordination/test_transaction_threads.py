@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from kvorum import Client, ClientClosed, InvalidRequest, UnknownOutcome
 from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.appends import until_appended
+from tests.unit.client.interrupts import each_interrupt
 
 THREADS = 4
 
@@ -97,3 +99,14 @@ def test_interrupted_write_does_not_block_the_event_loop(cluster):
                 assert not commit.done()
             commit.result()
         assert queue.size() == 0
+
+
+def test_interrupted_write_does_not_block_the_commit(cluster):
+    leaks = []
+    with Client(cluster.endpoints, timeout=60) as kv, kv.transaction() as transaction:
+        # Only the second simulated signal can raise inside the instruction that enters a `with`.
+        for location in each_interrupt(lambda: transaction.put("k", ""), lambda: None, twice=True):
+            with suppress(RuntimeError):  # the lock is free
+                transaction._original._writing.release()
+                leaks.append(location)
+    assert not leaks

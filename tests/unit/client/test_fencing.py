@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -53,6 +53,16 @@ def test_persisted_token_is_enforced_by_new_resource(database: sqlite3.Connectio
         assert database.in_transaction is False
     with pytest.raises(StaleToken, match="the newer token 7"), FencedResource(remember).access(6):
         raise AssertionError("a stale holder was admitted")
+
+
+def test_access_works_in_an_exit_stack_and_as_a_decorator() -> None:
+    resource = FencedResource()
+    with ExitStack() as stack:
+        stack.enter_context(resource.access(1))
+        assert resource._inside.locked()
+    assert not resource._inside.locked()
+    is_exclusive = resource.access(1)(resource._inside.locked)
+    assert [is_exclusive(), is_exclusive()] == [True, True]
 
 
 async def test_access_is_exclusive_across_threads_and_tasks() -> None:

@@ -5,9 +5,11 @@ jobs, leases and other resources that are acquired and released.
 """
 
 import asyncio
+import contextlib
 import gc
 import subprocess
 import sys
+import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -16,11 +18,13 @@ from typing import Any, Self
 
 import pytest
 
-from kvorum import Client, ClientClosed
+from kvorum import Client, ClientClosed, FencedResource
 from kvorum._blocking import BlockingContext, acquiring, blocking, iterating, releasing
 from kvorum._client import AsyncClient
 from kvorum._io.environment import Environment
+from kvorum._io.owner import Owner
 from tests.kit.cluster import UNREACHABLE
+from tests.unit.client import interrupts
 from tests.unit.client.client_watch_node import Node, until
 from tests.unit.client.client_watch_setup import event as put
 from tests.unit.client.interrupts import each_interrupt
@@ -207,6 +211,38 @@ def test_acquire_abandoned_at_completion_is_released_once(resource: BlockingReso
     resource._thread.run(settled)
     assert call.is_settled
     assert resource._original.inside == 0
+
+
+# --- Thread locks ---
+
+
+@pytest.fixture
+def interrupts_in_libraries(monkeypatch: pytest.MonkeyPatch) -> None:
+    traced = (*interrupts.TRACED, contextlib.__file__, threading.__file__)
+    monkeypatch.setattr(interrupts, "TRACED", traced)
+
+
+@pytest.mark.usefixtures("interrupts_in_libraries")
+def test_interrupted_access_frees_the_fenced_resource() -> None:
+    resource = FencedResource()
+
+    def scenario() -> None:
+        try:
+            with resource.access(1):
+                assert resource._inside.locked()
+        finally:
+            assert not resource._inside.locked()
+
+    assert list(each_interrupt(scenario))
+
+
+@pytest.mark.usefixtures("interrupts_in_libraries")
+def test_interrupted_check_of_an_owner_does_not_lock_its_future() -> None:
+    with ThreadPoolExecutor(1) as pool:
+        future = pool.submit(Owner)
+        for location in each_interrupt(future.result().has_ended):
+            assert pool.submit(future._condition.acquire, blocking=False).result(), location
+            pool.submit(future._condition.release).result()
 
 
 # --- Handlers that use the client ---
