@@ -209,6 +209,8 @@ class Scenario:
         for warning in warnings:
             if "the archive lacks" in warning and self._level == ARCHIVE_LEVEL:
                 return None  # the history of this level omits the leases that have ended
+            if "the state omits" in warning:
+                continue  # the check above shows that these changes were still in flight
             if "keep-alive" in warning and self._workload.has_renewed_ttl:
                 may_have_full_ttl = True
             else:

@@ -21,7 +21,7 @@ SCHEMA = """
 PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -32000;
 CREATE TABLE changes (id INTEGER PRIMARY KEY, part, key, lease, start, size, txn);
-CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is_named);
+CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is_named, is_earlier);
 """
 
 # A *late* change was applied after the restored time. Late changes are kept or dropped by *unit*: a
@@ -45,6 +45,11 @@ DELETE FROM changes WHERE id IN (SELECT id FROM late WHERE unit NOT IN counted)
 NAMED_BUT_KEPT = """
 SELECT id FROM late JOIN changes USING (id) WHERE is_named
 AND unit NOT IN (SELECT txn FROM changes WHERE id NOT IN (SELECT id FROM late))
+"""
+
+# Count the dropped changes that are dated up to the restored time, but follow `cut`.
+EARLIER_BUT_DROPPED = """
+SELECT count(*) FROM late WHERE is_earlier AND NOT is_in_cut AND id NOT IN (SELECT id FROM changes)
 """
 
 
@@ -152,8 +157,10 @@ class SelectedChanges:
         is_named = (
             change.time_us == self._time_us + 1 and self._history_of and self._history_of(key)
         )
-        row = self._count, key, unit, prepared_us, is_in_cut, is_named
-        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?)", row)
+        is_selected = not self._history_of or self._history_of(key)
+        is_earlier = is_selected and change.time_us <= self._time_us
+        row = self._count, key, unit, prepared_us, is_in_cut, is_named, is_earlier
+        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?, ?)", row)
 
     def _note_log_time(self, group: int, change: HistoryEvent, *, is_late: bool) -> None:
         if not is_late:
@@ -174,6 +181,10 @@ class SelectedChanges:
         if self._db.execute(NAMED_BUT_KEPT).fetchone():
             raise misordered_error(self._time_us + 1)
         self._db.execute("CREATE INDEX keys ON changes (part, key, id, lease, start, size)")
+
+    def count_omitted(self) -> int:
+        """Return how many changes up to `time_us` only a later segment could have restored."""
+        return int(self._db.execute(EARLIER_BUT_DROPPED).fetchone()[0])
 
     def records(self, group: int) -> Iterator[Record]:
         """Yield the last change of each key, in key order."""

@@ -58,7 +58,7 @@ class Merge:
         return self.span or self.target
 
     def write(self, file: BinaryIO, warn: Callable[[str], None]) -> None:
-        """Write the backup. `warn` reports uncertain TTLs, and the use of an earlier base."""
+        """Write the backup. `warn` reports omitted changes, uncertain TTLs and a damaged base."""
         base = self._source.base
         while True:
             try:
@@ -106,6 +106,13 @@ class Merge:
                 raise _DamagedBase(str(damage)) from None
             for warning in changes.leases.finish(self.target.groups):
                 warn(warning)
+            # Only a time from the history includes the writes that were still in flight.
+            if self.span and (omitted := changes.count_omitted()):
+                warn(
+                    f"the state omits {omitted:,} of the changes up to that time, which committed "
+                    "during the last usable save; if 'kvorum backup follow' is running, retry "
+                    "after its next save"
+                )
             self._write_groups(writer, groups, changes.leases, spool)
         writer.finish()
 

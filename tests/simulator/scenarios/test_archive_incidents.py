@@ -637,3 +637,25 @@ def test_later_saves_do_not_alter_the_state_at_the_time_of_a_change(run, sync_de
         assert len(files) == 1
 
     run(program)
+
+
+def test_restore_to_a_change_that_commits_during_the_last_save_warns(run):
+    async def program(cluster, site):
+        kv = site.kv
+        cluster.store_delay = 0.0001
+        follower = await site.follower()
+        await site.write(follower, "1")
+        # One of these delays lets the put commit between the last two rounds of the save.
+        for delay in range(4000, 12_000, 50):
+            cluster.node.sync_delay = delay
+            await asyncio.gather(kv.put("k", str(delay)), follower.step())
+            (last,) = await kv.history("k", limit=1, from_backup=site.root)
+            warnings = []
+            with archived_state(str(site.root), last.time, warnings.append) as state:
+                _, items, _ = contents(state.file)
+            assert bool(warnings) == (items[b"k"].value != last.value)
+            if warnings:
+                return
+        pytest.fail("no put committed during the save")
+
+    run(program)
