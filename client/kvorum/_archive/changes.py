@@ -47,9 +47,10 @@ SELECT id FROM late JOIN changes USING (id) WHERE is_named
 AND unit NOT IN (SELECT txn FROM changes WHERE id NOT IN (SELECT id FROM late))
 """
 
-# Count the dropped changes that are dated up to the restored time, but follow `cut`.
+# Count the dropped changes that were written or prepared by the restored time, but follow `cut`.
 EARLIER_BUT_DROPPED = """
-SELECT count(*) FROM late WHERE is_earlier AND NOT is_in_cut AND id NOT IN (SELECT id FROM changes)
+SELECT count(*) FROM late WHERE NOT is_in_cut AND id NOT IN (SELECT id FROM changes)
+AND (is_earlier OR unit IN (SELECT unit FROM late GROUP BY unit HAVING max(prepared_us) <= ?))
 """
 
 
@@ -184,7 +185,7 @@ class SelectedChanges:
 
     def count_omitted(self) -> int:
         """Return how many changes up to `time_us` only a later segment could have restored."""
-        return int(self._db.execute(EARLIER_BUT_DROPPED).fetchone()[0])
+        return int(self._db.execute(EARLIER_BUT_DROPPED, (self._time_us,)).fetchone()[0])
 
     def records(self, group: int) -> Iterator[Record]:
         """Yield the last change of each key, in key order."""

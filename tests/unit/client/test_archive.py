@@ -61,6 +61,16 @@ def test_time_selects_whole_transactions(first, second, keys):
 
 
 @pytest.mark.parametrize(
+    ("write", "count"), [("b@5", 1), ("b@6", 0), ("b@9:U@4", 1), ("b@9:U@6", 0), ("b@5:T@1", 0)]
+)
+def test_earlier_writes_after_the_cut_count_as_omitted(write, count):
+    with closing(SelectedChanges([SegmentGroup(cut=1, through=2)], 5, None)) as changes:
+        changes.add(1, page_of(f"a@1:T@1 {write}"))
+        changes.finish()
+        assert changes.count_omitted() == count
+
+
+@pytest.mark.parametrize(
     ("time_us", "keys"), [(30, b"ab"), (49, b"ab"), (50, b"abc"), (19, b"abc"), (40, b"abcde")]
 )
 def test_time_of_a_change_follows_the_revisions_if_a_new_leader_is_behind(tmp_path, time_us, keys):
