@@ -12,7 +12,7 @@ import pytest
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.etcd.watch_progress import NO_WATCH
 from kvorum_server.gateway import statuses
-from tests.kit.cluster import running_cluster
+from tests.kit.cluster import NodeProcess, loopback, running_cluster
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import WatchClient
 from tests.kit.local_etcd_api import failure
@@ -204,3 +204,18 @@ async def test_serializable_read_at_restarted_full_follower_is_current(cluster, 
         while (read := await EtcdStub(channel).Range(request)).header.revision < revision:
             await asyncio.sleep(0.1)  # the node has not reached its leader yet
     assert [one.value for one in read.kvs] == [b"new"]
+
+
+async def test_login_at_a_node_that_has_not_joined_fails_with_an_error_that_go_retries(tmp_path):
+    location, absent = loopback(2)
+    node = NodeProcess("n2", location, tmp_path, ["--join", absent.address])
+    node.start()
+    try:
+        async with grpc.aio.insecure_channel(node.address) as channel:
+            request = pb.AuthenticateRequest(name="ann")
+            login = EtcdStub(channel).Authenticate(request, wait_for_ready=True, **REQUIRE_LEADER)
+            status, message = await failure(login)
+    finally:
+        node.end()
+    assert status == "UNAVAILABLE"
+    assert "has not joined" in message

@@ -17,6 +17,7 @@ from kvorum_server.etcd.cluster import ClusterService
 from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
 from kvorum_server.etcd.election import ElectionService
 from kvorum_server.etcd.errors import (
+    NOT_JOINED,
     STREAM_NEEDS_LOGIN,
     USER_EMPTY,
     EtcdError,
@@ -151,16 +152,23 @@ class EtcdApi:
 
     def _context(self, name: str, exchange: Exchange, backend: Backend) -> Context:
         """Raise EtcdError if the call requires a leader and this node has none."""
+        if self._node.manager.bootstrap is None and self._resumes_stream(name):
+            raise EtcdError(NOT_JOINED)
         context = Context(exchange, backend, self.keyspace())
         leader = self._leader
         if not backend.remote.requires_leader or leader is None or leader.has_leader:
             return context
-        # The clients of a failed leader resume their streams here during the election. etcd's Go
-        # client logs in first, and gives up its watches if that fails.
-        resumes_stream = name in self._streams or name.endswith("/Authenticate")
-        if resumes_stream and not leader.is_cut_off:
+        # The clients of a failed leader resume their streams here during the election.
+        if self._resumes_stream(name) and not leader.is_cut_off:
             return context
         raise EtcdError(NO_LEADER)
+
+    def _resumes_stream(self, name: str) -> bool:
+        """Return whether etcd's Go client calls the method `name` to resume a stream.
+
+        That client logs in first, and gives up its watches if either call fails with `NO_LEADER`.
+        """
+        return name in self._streams or name.endswith("/Authenticate")
 
     async def serve(self, name: str, exchange: Exchange, backend: Backend) -> Failure | None:
         """Serve one authorized call of the method `name` in the current task. Return the error to

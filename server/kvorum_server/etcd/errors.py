@@ -32,6 +32,7 @@ VALUE_PROVIDED = etcd_failure(Status.INVALID_ARGUMENT, "value is provided")
 LEASE_PROVIDED = etcd_failure(Status.INVALID_ARGUMENT, "lease is provided")
 INVALID_SORT_OPTION = etcd_failure(Status.INVALID_ARGUMENT, "invalid sort option")
 USER_EMPTY = etcd_failure(Status.INVALID_ARGUMENT, "user name is empty")
+NOT_JOINED = kvorum_failure(Status.UNAVAILABLE, "this node has not joined a cluster yet; retry")
 STREAM_NEEDS_LOGIN = kvorum_failure(
     Status.UNAVAILABLE,
     "the token of this stream is missing, expired or revoked; log in and open the stream again",
