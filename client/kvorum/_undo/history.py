@@ -19,7 +19,11 @@ from kvorum_proto.times import from_microseconds, to_microseconds
 
 BULK_KEYS_MIN = 10
 BULK_GAP_US_MAX = 500_000
-"""A longer pause ends a bulk change."""
+"""A longer pause ends a series of writes."""
+STALL_US_MAX = 60_000_000
+"""The longest pause within a transaction or a range delete, as during an election."""
+STALL_CHANGES_MAX = 2000
+"""The most other changes during such a pause, so that listing a busy prefix stays fast."""
 BULK_CHANGES_MAX = 100_000
 """The most changes that a bulk change spans, so that a steady load cannot extend it forever."""
 INCOMPLETE = (
@@ -272,6 +276,8 @@ class Bulk:
     first: HistoryEvent
     position: int
     """The index of the bulk's newest change among all changes, which are listed newest first."""
+    end: int = 0
+    """The index that follows the bulk's oldest change."""
     keys: set[bytes] = field(default_factory=set)
     spans: dict[int, Span] = field(default_factory=dict)
     """The revisions in each group. They may include the writes of other signatures."""
@@ -290,8 +296,13 @@ class Bulk:
 
     def is_complete(self, time_us: int, position: int) -> bool:
         """Return whether a write at `time_us` and `position` is too far away to be added."""
-        is_paused = not time_us or abs(self.first.time_us - time_us) > BULK_GAP_US_MAX
-        return is_paused or position - self.position > BULK_CHANGES_MAX
+        if not time_us or position - self.position > BULK_CHANGES_MAX:
+            return True
+        pause_us = abs(self.first.time_us - time_us)
+        has_id = self.first.author.transaction or self.first.author.range_delete
+        if has_id and position - self.end <= STALL_CHANGES_MAX:
+            return pause_us > STALL_US_MAX
+        return pause_us > BULK_GAP_US_MAX
 
 
 class _BulkCollector:
@@ -330,6 +341,7 @@ class _BulkCollector:
         for change in write:
             self._listed_at[change.item.key] = bulk.position
         self._position += len(write)
+        bulk.end = self._position
 
     def _may_join(self, bulk: Bulk, write: list[HistoryEvent]) -> bool:
         if bulk.is_complete(write[0].time_us, self._position):
