@@ -45,7 +45,7 @@ from kvorum._errors import (
 )
 from kvorum._io.caller import Caller
 from kvorum._io.channel import failure_of, responses
-from kvorum._io.environment import LOGGER
+from kvorum._io.logger import LOGGER
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import RESERVED, TO_THE_END
 from kvorum._transactions.global_read_lock import global_read_lock

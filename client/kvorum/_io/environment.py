@@ -7,7 +7,6 @@ administrative requests to one node, is exempt from this rule.
 """
 
 import dataclasses
-import logging
 import os
 import random
 import socket
@@ -18,16 +17,13 @@ from functools import partial
 from kvorum._core.log import Log
 from kvorum._io.channel import Connect, Dial, LookUp, Stream, Transport
 from kvorum._io.connector import Connector
+from kvorum._io.logger import LOGGER
 from kvorum._io.login import Login
 from kvorum._io.relays import Relays
 from kvorum_proto.clock import boot_time
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import dial
-
-LOGGER = logging.getLogger("kvorum")
-# Without a handler, Python would print warnings in programs that have not configured logging.
-LOGGER.addHandler(logging.NullHandler())
 
 
 async def resolve_name(name: DnsName) -> Answer:

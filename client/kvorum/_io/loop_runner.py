@@ -86,6 +86,12 @@ class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `
         return future
 
 
+def background_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the running loop if it belongs to a blocking client."""
+    loop = asyncio._get_running_loop()
+    return loop if isinstance(loop, _EventLoop) else None
+
+
 class LoopRunner:
     """Runs an event loop from `start` until `closing` is set, and then awaits `close`."""
 

@@ -1,13 +1,13 @@
 """Run a function in one process at a time, for as long as that process is the leader."""
 
 import asyncio
-import logging
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import TypeVar
 
 from kvorum._errors import DeadlineExceeded, LeaseLost, LeaseNotFound, Unavailable, UnknownOutcome
+from kvorum._io.logger import LOGGER
 from kvorum._io.owner import Owner
 from kvorum._recipes.election import Election, Leadership
 from kvorum._types import Bytes
@@ -24,8 +24,6 @@ Stop = threading.Event | asyncio.Event
 
 OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome)
 LOSSES = (LeaseLost, LeaseNotFound)
-
-_log = logging.getLogger("kvorum")
 
 
 async def run_while_leading(
@@ -54,7 +52,7 @@ async def run_while_leading(
             expected = OUTAGES if is_leading else OUTAGES + LOSSES
             if not all(isinstance(leaf, expected) for leaf in errors):
                 raise
-            _log.warning("campaigning again in %r: %s", election, errors[0])
+            LOGGER.warning("campaigning again in %r: %s", election, errors[0])
         await asyncio.sleep(PAUSE_SECONDS)
     return None
 

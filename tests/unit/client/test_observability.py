@@ -187,6 +187,36 @@ async def test_log_reports_connections_leaders_and_lost_leases(
     assert SECRET not in "".join(lines)
 
 
+def test_signal_handler_that_interrupts_a_log_handler_can_call_the_client() -> None:
+    program = f"""
+import logging, queue, signal, kvorum
+
+records = queue.SimpleQueue()
+
+class Handler(logging.Handler):
+    def emit(self, record):
+        if record.name == "kvorum":
+            records.put(record)
+        else:
+            signal.raise_signal(signal.SIGTERM)
+
+def on_signal(*_):
+    try:
+        kv.get("key")
+    except kvorum.Unavailable:
+        print("returned")
+
+logging.root.addHandler(Handler())
+signal.signal(signal.SIGTERM, on_signal)
+with kvorum.Client("{UNREACHABLE}", timeout=0.5) as kv:
+    logging.error("interrupted")
+    record = records.get()
+    print(record.module, record.getMessage())
+"""
+    output = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30)
+    assert output.startswith(f"returned\ndispatch cannot connect to {UNREACHABLE}")
+
+
 @pytest.mark.parametrize("is_installed", [True, False])
 def test_unconfigured_program_prints_nothing_and_does_not_import_opentelemetry(
     is_installed: bool,
