@@ -15,7 +15,7 @@ from kvorum._kv.timeline import Timeline
 from kvorum._undo.history import author_label
 from kvorum._undo.plan import Revert
 from kvorum._undo.selection import RevertSelection
-from kvorum._undo.target import LOOKBACK_US, changes_between, time_of
+from kvorum._undo.target import changes_between, time_of
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.levels import UNDO_HISTORY_LEVEL
 from kvorum_proto.times import from_microseconds, to_microseconds
@@ -28,6 +28,8 @@ LOOKUPS_MAX = 500
 BULK_GAP_US = 1_000_000
 """A pause of this length ends a series of writes."""
 BULK_WRITES_MIN = 10
+LOOKBACK_US = 60_000_000
+"""How far back from a target to search for the start of a bulk change."""
 
 
 async def review(

@@ -16,9 +16,6 @@ from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
-LOOKBACK_US = 60_000_000
-"""How far back from a target to search for the start of a transaction or a bulk change."""
-
 
 def point_of(to: int | Time | None, before: int | Time | None) -> int | datetime | None:
     """Validate the argument that is given, and return it as a revision or a time."""
@@ -50,8 +47,9 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
             async for change in search(time_us - 1)
         }
         if named:
+            # An outage can delay a write indefinitely, but no write precedes a prepare.
             started_us = min(time_us, *named.values()) - CLOCK_SKEW_US_MAX
-            async for change in search(max(started_us, time_us - LOOKBACK_US)):
+            async for change in search(started_us):
                 if change.author.transaction in named:
                     time_us = min(time_us, change.time_us)
     return from_microseconds(time_us - 1)

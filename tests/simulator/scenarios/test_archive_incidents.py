@@ -659,3 +659,27 @@ def test_restore_to_a_change_that_commits_during_the_last_save_warns(run):
         pytest.fail("no put committed during the save")
 
     run(program)
+
+
+def test_revert_before_any_write_undoes_a_transaction_that_an_outage_has_split(tmp_path):
+    async def program(kv):
+        site = Site(kv, tmp_path)
+        keys = [f"a/{number}" for number in range(4)]
+        await kv.put_many(dict.fromkeys(keys, "good"))
+        await save(site)
+        async with kv.transaction() as transaction:
+            for key in keys:
+                transaction.put(key, "bad")
+        cluster.kill_node()
+        await asyncio.sleep(90)
+        cluster.start_node()
+        await save(site)
+        last, *_, first = await kv.history(prefix="a/", limit=len(keys))
+        assert (last.time - first.time).total_seconds() > 90
+        for source in (site.root, None):
+            for time in (first.time, last.time):
+                plan = await kv.revert(prefix="a/", before=time, from_backup=source, dry_run=True)
+                assert plan.changed == len(keys)
+
+    cluster = SimulatedSite(1, partitions=3)
+    cluster.run(program)

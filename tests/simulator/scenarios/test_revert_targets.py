@@ -14,7 +14,6 @@ from kvorum._transactions.coordinator import Coordinator
 from kvorum._transactions.round import send_round
 from kvorum._transactions.spanning import DELETED_KEYS_MAX
 from kvorum._undo import review as revert_review
-from kvorum._undo import target as revert_target
 from kvorum_cli.commands.importing import Spool, Writer
 from kvorum_cli.commands.key_files import FileEntry
 from kvorum_cli.commands.kv import _delete_range
@@ -70,7 +69,7 @@ def test_busy_counter_is_not_reported_as_bulk_change():
 def test_target_that_is_the_mistake_is_reported_but_a_repeated_revert_is_not():
     async def program(kv):
         good, wrong = (await kv.put("k", "")).revision, (await kv.delete("k")).revision
-        await asyncio.sleep(revert_target.LOOKBACK_US / 1e6 + 1)
+        await asyncio.sleep(revert_review.LOOKBACK_US / 1e6 + 1)
         (warning,) = (await kv.revert("k", to=wrong, dry_run=True)).warnings
         assert f"--before {wrong} undoes it" in warning
         assert (await kv.revert("k", before=wrong)).restored == 1
