@@ -1,20 +1,25 @@
-"""The client's logger, which keeps a locked log handler from blocking a `Client`.
+"""The client's logger, which keeps a blocked log handler from blocking a `Client`.
 
-If a signal arrives while the application logs, the log handler stays locked until the signal
-handler returns. That signal handler may wait for a `Client`, whose event loop therefore must not
-wait for the lock indefinitely.
+A signal can arrive while the application holds a lock that logging needs: that of a log handler,
+of a stream such as `sys.stderr`, or of the `logging` module. The signal handler may then wait for a
+`Client`, whose event loop therefore runs log handlers in another thread.
 """
 
+import asyncio
+import atexit
 import logging
-from _thread import RLock
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections import deque
+from contextvars import Context, copy_context
+from weakref import WeakKeyDictionary
 
+from kvorum._io.green import clean_up_thread, start_thread, unpatched
 from kvorum._io.loop_runner import background_loop
+from kvorum._io.process import current_process
 
-LOCK_SECONDS_MAX = 0.1
-RETRY_SECONDS = 0.1
+WAIT_SECONDS_MAX = 0.1
+EXIT_SECONDS_MAX = 5.0
 
+_native_lock = unpatched("_thread", "allocate_lock")
 _logger = logging.getLogger("kvorum")
 # Without a handler, Python would print warnings in programs that have not configured logging.
 _logger.addHandler(logging.NullHandler())
@@ -34,37 +39,65 @@ class Logger:
 LOGGER = Logger()
 
 
+class _Backlog:
+    """The unhandled records of one event loop. A thread runs only while there are any."""
+
+    def __init__(self) -> None:
+        self._process = current_process()
+        self._records: deque[tuple[Context, logging.LogRecord]] = deque()
+        self._handling = _native_lock()
+
+    def add(self, record: logging.LogRecord) -> None:
+        """Queue `record`, and wait briefly for its handlers unless they are already late."""
+        self._records.append((copy_context(), record))
+        if self._handling.acquire(blocking=False):
+            try:
+                start_thread(self._run, ())
+            except RuntimeError:  # Python 3.12 starts no threads in an `atexit` handler
+                self._handle_all()
+            self.wait(WAIT_SECONDS_MAX)
+
+    def wait(self, seconds: float) -> None:
+        if self._process == current_process() and self._handling.acquire(timeout=seconds):
+            self._handling.release()
+
+    def _run(self) -> None:
+        self._handle_all()
+        # A record may have been added just before the release.
+        while self._records and self._handling.acquire(blocking=False):
+            self._handle_all()
+        clean_up_thread()
+
+    def _handle_all(self) -> None:
+        _busy.add(self)
+        try:
+            while self._records:
+                context, record = self._records.popleft()
+                context.run(_logger.handle, record)
+        finally:
+            _busy.discard(self)
+            self._handling.release()
+
+
+_backlogs: WeakKeyDictionary[asyncio.AbstractEventLoop, _Backlog] = WeakKeyDictionary()
+_busy: set[_Backlog] = set()
+"""The backlogs with unhandled records, which can outlive their loops."""
+
+
 def _log(level: int, message: str, arguments: tuple[object, ...]) -> None:
-    if _logger.isEnabledFor(level):
-        path, line, function, _ = _logger.findCaller(stacklevel=3)  # the caller of `Logger`
-        record = _logger.makeRecord(
-            _logger.name, level, path, line, message, arguments, None, function
-        )
-        _handle(record, LOCK_SECONDS_MAX)
-
-
-def _handle(record: logging.LogRecord, seconds: float) -> None:
-    """Pass `record` to the handlers, or postpone it if one stays locked for `seconds`."""
-    loop = background_loop()
-    if loop is None:
-        _logger.handle(record)
+    # `isEnabledFor` can acquire the lock of the `logging` module.
+    if level < _logger.getEffectiveLevel() or level <= _logger.manager.disable:
         return
-    # Keep the locks, so that no other thread can acquire one after the check.
-    with ExitStack() as locks:
-        for handler in _handlers():
-            lock = getattr(handler, "lock", None)
-            # A custom lock may not be reentrant, and the handler acquires it again.
-            if not isinstance(lock, RLock) or record.levelno < handler.level:
-                continue
-            if not lock.acquire(timeout=seconds):
-                loop.call_later(RETRY_SECONDS, _handle, record, 0)
-                return
-            locks.callback(lock.release)
+    path, line, function, _ = _logger.findCaller(stacklevel=3)  # the caller of `Logger`
+    record = _logger.makeRecord(_logger.name, level, path, line, message, arguments, None, function)
+    if (loop := background_loop()) is None:
         _logger.handle(record)
+    else:
+        _backlogs.setdefault(loop, _Backlog()).add(record)
 
 
-def _handlers() -> Iterator[logging.Handler]:
-    logger: logging.Logger | None = _logger
-    while logger is not None:
-        yield from logger.handlers
-        logger = logger.parent if logger.propagate else None
+@atexit.register
+def _wait_for_backlogs() -> None:
+    """Python aborts if it exits while a daemon thread writes to a standard stream."""
+    for backlog in _busy.copy():
+        backlog.wait(EXIT_SECONDS_MAX)

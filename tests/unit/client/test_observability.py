@@ -187,34 +187,42 @@ async def test_log_reports_connections_leaders_and_lost_leases(
     assert SECRET not in "".join(lines)
 
 
-def test_signal_handler_that_interrupts_a_log_handler_can_call_the_client() -> None:
+@pytest.mark.parametrize(
+    "interrupted",
+    [
+        "logging.error('signal')",
+        "print('signal', file=stream, flush=True)",
+        "with logging._lock: signal.raise_signal(signal.SIGTERM)",
+    ],
+    ids=["handler", "stream", "getLogger"],
+)
+def test_signal_handler_can_call_the_client_while_logging_is_locked(interrupted: str) -> None:
     program = f"""
-import logging, queue, signal, kvorum
+import io, logging, signal, kvorum
 
-records = queue.SimpleQueue()
-
-class Handler(logging.Handler):
-    def emit(self, record):
-        if record.name == "kvorum":
-            records.put(record)
-        else:
-            signal.raise_signal(signal.SIGTERM)
+class Output(io.FileIO):
+    def write(self, data):
+        if b"signal" not in bytes(data):
+            return super().write(data)
+        signal.raise_signal(signal.SIGTERM)
+        return len(data)
 
 def on_signal(*_):
     try:
         kv.get("key")
     except kvorum.Unavailable:
-        print("returned")
+        kv.close()
 
-logging.root.addHandler(Handler())
+stream = io.TextIOWrapper(io.BufferedWriter(Output(1, "w", closefd=False)))
+logging.basicConfig(stream=stream, format="%(module)s %(message)s")
 signal.signal(signal.SIGTERM, on_signal)
-with kvorum.Client("{UNREACHABLE}", timeout=0.5) as kv:
-    logging.error("interrupted")
-    record = records.get()
-    print(record.module, record.getMessage())
+kv = kvorum.Client("{UNREACHABLE}", timeout=0.5)
+with kv.transaction():  # starts the event loop
+    pass
+{interrupted}
 """
     output = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30)
-    assert output.startswith(f"returned\ndispatch cannot connect to {UNREACHABLE}")
+    assert output.startswith(f"dispatch cannot connect to {UNREACHABLE}")
 
 
 @pytest.mark.parametrize("is_installed", [True, False])
