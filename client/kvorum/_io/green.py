@@ -22,6 +22,8 @@ GRPC_NEEDS_THREADS = (
     "'frames', or a worker with real threads"
 )
 
+_eventlet_hub: list[Any] = []
+
 
 def _library() -> Any:
     """Return the package that has patched the standard library, or None."""
@@ -73,9 +75,27 @@ def thread_or_greenlet() -> object:
 def create_hub() -> None:
     """Create gevent's hub (its event loop) for the calling thread before the client's thread needs
     one. Two threads that create the first hubs concurrently can deadlock on an import.
+
+    With eventlet, remember the main thread's hub for `spawn_in_eventlet`.
     """
-    if (library := _library()) is not None and library.__name__ == "gevent":
+    if (library := _library()) is None:
+        return
+    if library.__name__ == "gevent":
         library.get_hub()
+    elif thread_id() == unpatched("threading", "main_thread")().ident:
+        _eventlet_hub[:] = [library.hubs.get_hub()]
+
+
+def spawn_in_eventlet(function: Callable[[], object]) -> bool:
+    """Run `function` in a greenlet of the main thread when eventlet's hub next wakes up. Return
+    False if that thread has not called a client under eventlet.
+    """
+    if not _eventlet_hub:
+        return False
+    (hub,) = _eventlet_hub
+    greenlet = type(hub.greenlet)
+    hub.schedule_call_global(0, lambda: greenlet(function).switch())
+    return True
 
 
 def clean_up_thread() -> None:

@@ -10,9 +10,10 @@ import atexit
 import logging
 from collections import deque
 from contextvars import Context, copy_context
+from functools import partial
 from weakref import WeakKeyDictionary
 
-from kvorum._io.green import clean_up_thread, start_thread, unpatched
+from kvorum._io.green import clean_up_thread, spawn_in_eventlet, start_thread, unpatched
 from kvorum._io.loop_runner import background_loop
 from kvorum._io.process import current_process
 
@@ -92,7 +93,8 @@ def _log(level: int, message: str, arguments: tuple[object, ...]) -> None:
     record = _logger.makeRecord(_logger.name, level, path, line, message, arguments, None, function)
     if (loop := background_loop()) is None:
         _logger.handle(record)
-    else:
+    # With eventlet, a handler's lock hangs permanently if two threads contend for it.
+    elif not spawn_in_eventlet(partial(copy_context().run, _logger.handle, record)):
         _backlogs.setdefault(loop, _Backlog()).add(record)
 
 

@@ -204,6 +204,22 @@ def test_call_that_spans_a_fork_finishes_only_in_the_parent(cluster: Cluster) ->
     check(code, cluster.endpoints)
 
 
+@pytest.mark.parametrize("first", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+def test_client_logs_while_a_greenlet_uses_the_log_handler(cluster: Cluster, first: str) -> None:
+    code = """
+    import logging
+    lines = []
+    handler = logging.Handler()
+    handler.emit = lambda record: lines.append(record.getMessage())
+    logging.basicConfig(level="INFO", handlers=[handler])
+    with client() as kv, handler.lock:
+        kv.get("k")
+    until(lambda: lines)
+    logging.info("the handler is still usable")
+    """
+    check(code, cluster.endpoints, first=first)
+
+
 def test_grpc_after_a_fork_or_under_gevent_fails_with_the_cause(cluster: Cluster) -> None:
     code = """
     def child():
