@@ -7,6 +7,7 @@ it wakes the loop. That would include a `TimeoutError` that a signal handler rai
 
 import _socket
 import asyncio
+import logging
 import selectors
 import socket
 import sys
@@ -39,11 +40,15 @@ def _selector() -> selectors.BaseSelector:
         return selectors.DefaultSelector()
 
     # gevent modifies `PollSelector`, and eventlet removes it.
-    class Selector(selectors._PollLikeSelector):
+    class KvorumSelector(selectors._PollLikeSelector):
         _selector_cls = poll
         _EVENT_READ, _EVENT_WRITE = unpatched("select", "POLLIN"), unpatched("select", "POLLOUT")
 
-    return Selector()
+    return KvorumSelector()
+
+
+# A new event loop logs its selector, but the loop's thread must not run log handlers; see `logger`.
+logging.getLogger("asyncio").addFilter(lambda record: record.args != ("KvorumSelector",))
 
 
 class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `add_reader`

@@ -211,7 +211,7 @@ def test_client_logs_while_a_greenlet_uses_the_log_handler(cluster: Cluster, fir
     lines = []
     handler = logging.Handler()
     handler.emit = lambda record: lines.append(record.getMessage())
-    logging.basicConfig(level="INFO", handlers=[handler])
+    logging.basicConfig(level="DEBUG", handlers=[handler])
     with client() as kv, handler.lock:
         kv.get("k")
     until(lambda: lines)
