@@ -11,7 +11,10 @@ import pytest
 
 from kvorum import Client, ClientClosed, InvalidRequest, UnknownOutcome
 from kvorum._io.transaction_ids import new_identity
+from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._transactions.appends import until_appended
+from kvorum._transactions.round import send_round
+from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from tests.unit.client.interrupts import each_interrupt
 
 THREADS = 4
@@ -64,6 +67,26 @@ def test_close_during_the_wait_for_committed_jobs_raises_no_error(cluster):
 
     with Client(cluster.endpoints, timeout=60) as kv:
         kv._thread.run(wait)
+
+
+def test_close_during_the_wait_for_revoked_keys_raises_no_error(cluster):
+    async def revoke():
+        caller, transaction = kv._original._caller, kv._original.transaction()
+        loop = asyncio.get_running_loop()
+        await transaction.get("leased")
+        parts = transaction._parts.by_group(await caller.table("transaction", None))
+        (group,) = parts
+        identity = await new_identity(caller, group, loop.time() + 30)
+        # This locks the key until the node aborts the transaction after `transaction_patience_ms`.
+        await send_round(caller, ThreePhaseCoordinator(identity, parts).messages(), 60)
+        await LeaseKeeper(caller).revoke(group, lease)
+        loop.call_later(0.2, kv.close)
+        await wait_for_key_deletion(caller, lease, [group], 60)
+
+    with Client(cluster.endpoints, timeout=60) as kv:
+        lease = kv.grant_lease(ttl=60)
+        kv.put("leased", "", lease=lease)
+        kv._thread.run(revoke)
 
 
 def test_close_between_the_transactions_of_a_revert_raises_unknown_outcome(cluster):
