@@ -16,8 +16,12 @@ from weakref import WeakKeyDictionary
 from kvorum._io.green import clean_up_thread, spawn_in_eventlet, start_thread, unpatched
 from kvorum._io.loop_runner import background_loop
 from kvorum._io.process import current_process
+from kvorum_proto.clock import boot_time
 
 WAIT_SECONDS_MAX = 0.1
+"""How long an event loop waits for log handlers per second. Waiting keeps the client's messages in
+order with the application's, and the limit keeps a burst of messages from delaying renewals.
+"""
 EXIT_SECONDS_MAX = 5.0
 
 _native_lock = unpatched("_thread", "allocate_lock")
@@ -47,16 +51,24 @@ class _Backlog:
         self._process = current_process()
         self._records: deque[tuple[Context, logging.LogRecord]] = deque()
         self._handling = _native_lock()
+        self._second = 0
+        self._waited = 0.0
+        """The time spent waiting during `_second`."""
 
     def add(self, record: logging.LogRecord) -> None:
         """Queue `record`, and wait briefly for its handlers unless they are already late."""
         self._records.append((copy_context(), record))
         if self._handling.acquire(blocking=False):
+            _busy.add(self)
+            now = boot_time()
+            if int(now) != self._second:
+                self._second, self._waited = int(now), 0.0
             try:
                 start_thread(self._run, ())
             except RuntimeError:  # Python 3.12 starts no threads in an `atexit` handler
                 self._handle_all()
-            self.wait(WAIT_SECONDS_MAX)
+            self.wait(max(0.0, WAIT_SECONDS_MAX - self._waited))
+            self._waited += boot_time() - now
 
     def wait(self, seconds: float) -> None:
         if self._process == current_process() and self._handling.acquire(timeout=seconds):
@@ -66,11 +78,11 @@ class _Backlog:
         self._handle_all()
         # A record may have been added just before the release.
         while self._records and self._handling.acquire(blocking=False):
+            _busy.add(self)
             self._handle_all()
         clean_up_thread()
 
     def _handle_all(self) -> None:
-        _busy.add(self)
         try:
             while self._records:
                 context, record = self._records.popleft()
