@@ -25,23 +25,10 @@ order with the application's, and the limit keeps a burst of messages from delay
 EXIT_SECONDS_MAX = 5.0
 
 _native_lock = unpatched("_thread", "allocate_lock")
-_logger = logging.getLogger("kvorum")
+
+LOGGER = logging.getLogger("kvorum")
 # Without a handler, Python would print warnings in programs that have not configured logging.
-_logger.addHandler(logging.NullHandler())
-
-
-class Logger:
-    def debug(self, message: str, /, *arguments: object) -> None:
-        _log(logging.DEBUG, message, arguments)
-
-    def info(self, message: str, /, *arguments: object) -> None:
-        _log(logging.INFO, message, arguments)
-
-    def warning(self, message: str, /, *arguments: object) -> None:
-        _log(logging.WARNING, message, arguments)
-
-
-LOGGER = Logger()
+LOGGER.addHandler(logging.NullHandler())
 
 
 class _Backlog:
@@ -86,7 +73,7 @@ class _Backlog:
         try:
             while self._records:
                 context, record = self._records.popleft()
-                context.run(_logger.handle, record)
+                context.run(_run_handlers, record)
         finally:
             _busy.discard(self)
             self._handling.release()
@@ -97,17 +84,27 @@ _busy: set[_Backlog] = set()
 """The backlogs with unhandled records, which can outlive their loops."""
 
 
-def _log(level: int, message: str, arguments: tuple[object, ...]) -> None:
-    # `isEnabledFor` can acquire the lock of the `logging` module.
-    if level < _logger.getEffectiveLevel() or level <= _logger.manager.disable:
-        return
-    path, line, function, _ = _logger.findCaller(stacklevel=3)  # the caller of `Logger`
-    record = _logger.makeRecord(_logger.name, level, path, line, message, arguments, None, function)
+def _is_enabled_for(level: int) -> bool:
+    """Like `Logger.isEnabledFor`, which can acquire the lock of the `logging` module."""
+    if LOGGER.disabled or level <= LOGGER.manager.disable:
+        return False
+    return level >= LOGGER.getEffectiveLevel()
+
+
+def _run_handlers(record: logging.LogRecord) -> None:
+    type(LOGGER).handle(LOGGER, record)
+
+
+def _handle(record: logging.LogRecord) -> None:
     if (loop := background_loop()) is None:
-        _logger.handle(record)
+        _run_handlers(record)
     # With eventlet, a handler's lock hangs permanently if two threads contend for it.
-    elif not spawn_in_eventlet(partial(copy_context().run, _logger.handle, record)):
+    elif not spawn_in_eventlet(partial(copy_context().run, _run_handlers, record)):
         _backlogs.setdefault(loop, _Backlog()).add(record)
+
+
+# Replace the methods on the instance, because the application chooses the logger's class.
+vars(LOGGER).update(isEnabledFor=_is_enabled_for, handle=_handle)
 
 
 @atexit.register

@@ -225,6 +225,25 @@ with kv.transaction():  # starts the event loop
     assert output.startswith(f"dispatch cannot connect to {UNREACHABLE}")
 
 
+def test_client_logs_through_the_logger_class_of_the_application() -> None:
+    program = f"""
+import contextlib, logging, sys
+
+class Logger(logging.Logger):
+    def _log(self, level, message, arguments, **options):
+        super()._log(level, message, arguments, extra=dict(service="shop"))
+
+logging.setLoggerClass(Logger)
+logging.basicConfig(stream=sys.stdout, format="%(service)s %(message)s")
+import kvorum
+
+with kvorum.Client("{UNREACHABLE}", timeout=0.5) as kv, contextlib.suppress(kvorum.Unavailable):
+    kv.get("key")
+"""
+    output = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30)
+    assert output.startswith(f"shop cannot connect to {UNREACHABLE}")
+
+
 @pytest.mark.parametrize("is_installed", [True, False])
 def test_unconfigured_program_prints_nothing_and_does_not_import_opentelemetry(
     is_installed: bool,
