@@ -320,8 +320,8 @@ class _BulkCollector:
         """The changes that await output: (change, its bulk, whether it is the bulk's newest)."""
         self._growing: dict[str, Bulk] = {}
         """The bulk that the next write of each signature may join."""
-        self._listed_at: dict[bytes, int] = {}
-        """For each key in a pending bulk, the position of the last such bulk."""
+        self._oldest: dict[bytes, tuple[Bulk, int]] = {}
+        """For each key, the bulk and the position of its oldest pending write."""
         self._position = 0
         """The number of changes so far."""
 
@@ -339,7 +339,7 @@ class _BulkCollector:
             self._pending.append((change, bulk, number == 0))
         bulk.add(group, write)
         for change in write:
-            self._listed_at[change.item.key] = bulk.position
+            self._oldest[change.item.key] = bulk, self._position
         self._position += len(write)
         bulk.end = self._position
 
@@ -348,7 +348,14 @@ class _BulkCollector:
             return False
         # Joining moves the write up to the bulk's position. The write must not meet or pass a newer
         # change of the same key, because the changes of each key must stay in order.
-        return all(self._listed_at.get(change.item.key, -1) < bulk.position for change in write)
+        return all(self._listed_at(change.item.key) < bulk.position for change in write)
+
+    def _listed_at(self, key: bytes) -> int:
+        """Return where the oldest pending write of `key` would be output, or -1 if it has none."""
+        if key not in self._oldest:
+            return -1
+        bulk, position = self._oldest[key]
+        return position if len(bulk.keys) < BULK_KEYS_MIN else bulk.position
 
     def pop_complete(self, time_us: int) -> Iterator[Event | Bulk]:
         """Yield the entries that the next write, which has the time `time_us`, cannot change."""
@@ -367,13 +374,18 @@ class _BulkCollector:
         change, bulk, is_newest = self._pending.popleft()
         if self._growing.get(bulk.signature) is bulk:
             del self._growing[bulk.signature]
-        if is_newest:
-            for key in bulk.keys:
-                if self._listed_at[key] == bulk.position:
-                    del self._listed_at[key]
         if len(bulk.keys) < BULK_KEYS_MIN:
+            self._forget(change.item.key, bulk)
             return [as_event(change)]
-        return [bulk] if is_newest else []
+        if not is_newest:
+            return []
+        for key in bulk.keys:
+            self._forget(key, bulk)
+        return [bulk]
+
+    def _forget(self, key: bytes, bulk: Bulk) -> None:
+        if key in self._oldest and self._oldest[key][0] is bulk:
+            del self._oldest[key]
 
 
 async def folded(changes: AsyncIterator[Change]) -> AsyncIterator[Event | Bulk]:

@@ -47,3 +47,16 @@ async def test_first_entry_of_a_busy_prefix_needs_a_bounded_read():
 
     assert (await anext(folded(changes()))).revision == 50_000
     assert len(read) < 2 * STALL_CHANGES_MAX
+
+
+async def test_bulk_change_does_not_pass_a_newer_change_of_a_small_transaction():
+    async def changes():
+        yield deletion(b"a", 30, 1, TRANSACTION)
+        for revision in range(29, 19, -1):
+            yield deletion(b"%d" % revision, revision, 1, RANGE_DELETE)
+        yield deletion(b"key", 19, 1, TRANSACTION)
+        yield deletion(b"key", 18, 1, RANGE_DELETE)
+
+    _, bulk, *rest = [entry async for entry in folded(changes())]
+    assert b"key" not in bulk.keys
+    assert [event.revision for event in rest] == [19, 18]
