@@ -122,6 +122,9 @@ class _PartitionTimes:
         # are not readings. Nodes of release 0.5 send the log time 0.
         if not 0 < change.log_time <= self._end.log_time:
             return False
+        # A restart during the cut can set the log time back, so the revision must be checked too.
+        if change.item.mod_revision > self._end.start:
+            return False
         # A change with an earlier log time is a reading only after a return to a disk snapshot,
         # which sets the log time back and so increases the origin.
         has_new_origin = _origin_us(change) > self._start.log_origin_us + self._tolerance_us

@@ -184,6 +184,16 @@ def test_gap_lists_the_times_of_a_clock_that_only_a_change_has_shown():
     assert (periods, header.run_start) == ([(50, 60), (100, 110)], 2)
 
 
+def test_change_after_a_restart_during_the_cut_causes_no_gap():
+    last = SegmentHeader(time_us=100 * SECOND, groups=[{"log_origin_us": 100 * SECOND}])
+    groups = [SegmentGroup(start=3, through=4, log_time=10_000, log_origin_us=100 * SECOND)]
+    header = SegmentHeader(number=2, previous=b"1", time_us=110 * SECOND, groups=groups)
+    times = SegmentTimes(last, header, Cut(110 * SECOND, 0, groups, b""), None)
+    change = {"item": {"mod_revision": 4}, "time_us": 140 * SECOND, "log_time": 9000}
+    times.add(1, ChangePage(changes=[change]))
+    assert not times.has_gap
+
+
 @pytest.mark.parametrize(("log_seconds", "is_set"), [(40, False), (10, True)])
 def test_clock_that_passes_its_old_value_with_the_log_time_was_not_set(log_seconds, is_set):
     last = SegmentHeader(previous_run_end_us=20 * SECOND, groups=[{}])
