@@ -22,7 +22,8 @@ GRPC_NEEDS_THREADS = (
     "'frames', or a worker with real threads"
 )
 
-_eventlet_hub: list[Any] = []
+_main_hub: list[tuple[Any, Any]] = []
+"""The library and the main thread's hub, once that thread has called a client."""
 
 
 def _library() -> Any:
@@ -76,25 +77,33 @@ def create_hub() -> None:
     """Create gevent's hub (its event loop) for the calling thread before the client's thread needs
     one. Two threads that create the first hubs concurrently can deadlock on an import.
 
-    With eventlet, remember the main thread's hub for `spawn_in_eventlet`.
+    Also remember the main thread's hub for `spawn_in_main_thread`.
     """
     if (library := _library()) is None:
         return
     if library.__name__ == "gevent":
-        library.get_hub()
+        hub = library.get_hub()
+        # With real threads, the main thread may never run its hub.
+        if hub.main_hub and has_green_threads():
+            _main_hub[:] = [(library, hub)]
     elif thread_id() == unpatched("threading", "main_thread")().ident:
-        _eventlet_hub[:] = [library.hubs.get_hub()]
+        _main_hub[:] = [(library, library.hubs.get_hub())]
 
 
-def spawn_in_eventlet(function: Callable[[], object]) -> bool:
-    """Run `function` in a greenlet of the main thread when eventlet's hub next wakes up. Return
-    False if that thread has not called a client under eventlet.
+def spawn_in_main_thread(function: Callable[[], object]) -> bool:
+    """Run `function` in a greenlet of the main thread. Return False if that thread has no known
+    hub. Eventlet starts the greenlet only when its hub next wakes up.
     """
-    if not _eventlet_hub:
+    if not _main_hub:
         return False
-    (hub,) = _eventlet_hub
-    greenlet = type(hub.greenlet)
-    hub.schedule_call_global(0, lambda: greenlet(function).switch())
+    library, hub = _main_hub[0]
+    if library.__name__ == "eventlet":
+        greenlet = type(hub.greenlet)
+        hub.schedule_call_global(0, lambda: greenlet(function).switch())
+    elif (loop := hub.loop) is None:  # the application has destroyed the hub
+        return False
+    else:
+        loop.run_callback_threadsafe(library.spawn, function)
     return True
 
 

@@ -13,7 +13,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from weakref import WeakKeyDictionary
 
-from kvorum._io.green import clean_up_thread, spawn_in_eventlet, start_thread, unpatched
+from kvorum._io.green import clean_up_thread, spawn_in_main_thread, start_thread, unpatched
 from kvorum._io.loop_runner import background_loop
 from kvorum._io.process import current_process
 from kvorum_proto.clock import boot_time
@@ -98,8 +98,8 @@ def _run_handlers(record: logging.LogRecord) -> None:
 def _handle(record: logging.LogRecord) -> None:
     if (loop := background_loop()) is None:
         _run_handlers(record)
-    # With eventlet, a handler's lock hangs permanently if two threads contend for it.
-    elif not spawn_in_eventlet(partial(copy_context().run, _run_handlers, record)):
+    # With gevent or eventlet, a handler's locks and sockets work reliably in only one thread.
+    elif not spawn_in_main_thread(partial(copy_context().run, _run_handlers, record)):
         _backlogs.setdefault(loop, _Backlog()).add(record)
 
 

@@ -220,6 +220,20 @@ def test_client_logs_while_a_greenlet_uses_the_log_handler(cluster: Cluster, fir
     check(code, cluster.endpoints, first=first)
 
 
+def test_log_handler_under_gevent_can_start_a_thread(cluster: Cluster) -> None:
+    code = """
+    import logging
+    sent = threading.Event()
+    handler = logging.Handler()
+    handler.emit = lambda record: threading.Timer(0.01, sent.set).start()
+    logging.basicConfig(level="INFO", handlers=[handler])
+    with client() as kv:
+        kv.get("k")
+    assert sent.wait(20)
+    """
+    check(code, cluster.endpoints, first=GEVENT)
+
+
 def test_grpc_after_a_fork_or_under_gevent_fails_with_the_cause(cluster: Cluster) -> None:
     code = """
     def child():
