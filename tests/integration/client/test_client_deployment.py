@@ -220,6 +220,27 @@ def test_client_logs_while_a_greenlet_uses_the_log_handler(cluster: Cluster, fir
     check(code, cluster.endpoints, first=first)
 
 
+@pytest.mark.parametrize("first", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+def test_client_warns_while_a_greenlet_uses_the_log_handler(cluster: Cluster, first: str) -> None:
+    code = """
+    import logging, warnings
+    signal.alarm(30)
+    lines = []
+    handler = logging.Handler()
+    handler.emit = lambda record: lines.append(record.getMessage())
+    logging.getLogger("py.warnings").addHandler(handler)
+    logging.captureWarnings(True)
+    with client() as kv:
+        with handler.lock:
+            kv.get_many("ab")
+        until(lambda: lines)
+        assert lines[0].startswith("<string>:")
+        warnings.simplefilter("error", UserWarning)
+        assert raises(UserWarning, lambda: kv.get_many("ab"))
+    """
+    check(code, cluster.endpoints, first=first)
+
+
 def test_log_handler_under_gevent_can_start_a_thread(cluster: Cluster) -> None:
     code = """
     import logging
