@@ -8,6 +8,7 @@ of a stream such as `sys.stderr`, or of the `logging` module. The signal handler
 import asyncio
 import atexit
 import logging
+import os
 from collections import deque
 from contextvars import Context, copy_context
 from functools import partial
@@ -22,7 +23,8 @@ WAIT_SECONDS_MAX = 0.1
 """How long an event loop waits for log handlers per second. Waiting keeps the client's messages in
 order with the application's, and the limit keeps a burst of messages from delaying renewals.
 """
-EXIT_SECONDS_MAX = 5.0
+FLUSH_SECONDS_MAX = 5.0
+"""How long an exit or a fork waits for the log handlers of one client."""
 
 _native_lock = unpatched("_thread", "allocate_lock")
 
@@ -111,4 +113,9 @@ vars(LOGGER).update(isEnabledFor=_is_enabled_for, handle=_handle)
 def _wait_for_backlogs() -> None:
     """Python aborts if it exits while a daemon thread writes to a standard stream."""
     for backlog in _busy.copy():
-        backlog.wait(EXIT_SECONDS_MAX)
+        backlog.wait(FLUSH_SECONDS_MAX)
+
+
+# A child would inherit the lock of a stream that a log handler is writing to.
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_wait_for_backlogs)

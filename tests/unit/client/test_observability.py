@@ -225,6 +225,32 @@ with kv.transaction():  # starts the event loop
     assert output.startswith(f"dispatch cannot connect to {UNREACHABLE}")
 
 
+def test_child_can_log_after_a_fork_during_a_slow_log_write() -> None:
+    program = f"""
+import contextlib, io, logging, os, signal, threading, kvorum
+
+is_forking = threading.Event()
+os.register_at_fork(before=is_forking.set)
+
+class Output(io.FileIO):
+    def write(self, data):
+        is_forking.wait()
+        return super().write(data)
+
+stream = io.TextIOWrapper(io.BufferedWriter(Output(1, "w", closefd=False)))
+logging.basicConfig(stream=stream, format="%(message)s")
+with kvorum.Client("{UNREACHABLE}", timeout=0.5) as kv, contextlib.suppress(kvorum.Unavailable):
+    kv.get("key")
+if os.fork():
+    os.wait()
+else:
+    signal.alarm(10)
+    logging.error("child")
+"""
+    output = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30)
+    assert output.splitlines()[1:] == ["child"]
+
+
 def test_client_logs_through_the_logger_class_of_the_application() -> None:
     program = f"""
 import contextlib, logging, sys
