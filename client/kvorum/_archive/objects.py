@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import BinaryIO
 
 from kvorum._archive.segment_file import SegmentReader
-from kvorum._archive.store import Damaged, Store
+from kvorum._archive.store import Damaged, Store, StoreFailed
 from kvorum_proto.archive_pb2 import ArchiveBase, ArchiveObject, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
@@ -64,8 +64,10 @@ class Archive:
         """Store a base or a body, which expires with the segment `number`."""
         name = f"{folder}/{number:012}-{secrets.token_hex(8)}.{SUFFIXES[folder]}"
         added = ArchiveObject(name=name, checksum=checksum, size_bytes=file.tell())
-        # The result is ignored. The name is unique, so it exists only if this upload was retried.
-        self.store.create(f"{self.cluster}/{name}", file)
+        # The name is unique, so it is taken only if this upload was retried. However, obstore
+        # reports every HTTP 409 as a taken name, even if nothing was stored.
+        if not self.store.create(f"{self.cluster}/{name}", file) and not self.exists(name):
+            raise StoreFailed(self.location, f"the upload of {name} was rejected with a conflict")
         return added
 
     def delete(self, name: str) -> None:

@@ -1,5 +1,6 @@
 """An S3 store that rejects requests. ARCHIVE_THROTTLE_SECONDS=60 prolongs the throttling."""
 
+import io
 import json
 import os
 import re
@@ -11,6 +12,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from kvorum._archive.objects import Archive
 from kvorum._archive.s3_store import S3Store
 from kvorum._archive.store import StoreFailed
 from kvorum._archive.upkeep import check_store
@@ -54,6 +56,16 @@ class Bucket(BaseHTTPRequestHandler):
         self.end_headers()
         if self.command != "HEAD":
             self.wfile.write(body)
+
+
+class ConflictingBucket(Bucket):
+    """Rejects every upload with a conflict. Only `server.has_objects` makes objects exist."""
+
+    def do_HEAD(self):
+        self._respond(200 if self.server.has_objects else 404, b"")
+
+    def do_PUT(self):
+        self._respond(409, b"<Error><Code>OperationAborted</Code></Error>")
 
 
 class StoredBucket(Bucket):
@@ -138,3 +150,12 @@ def test_closed_port_fails_quickly(server):
 def test_bucket_that_forbids_deletes_is_accepted(server):
     check_store(S3Store("s3://bucket"))
     assert len(server.paths) == 1
+
+
+def test_upload_with_a_conflict_fails_unless_the_object_exists(server):
+    server.RequestHandlerClass, server.has_objects = ConflictingBucket, False
+    archive = Archive(S3Store("s3://bucket"), "cluster")
+    with pytest.raises(StoreFailed, match="conflict"):
+        archive.add("bodies", 1, io.BytesIO(b"changes"), b"")
+    server.has_objects = True  # as after a retry whose first response was lost
+    assert archive.add("bodies", 1, io.BytesIO(b"changes"), b"").name
