@@ -10,8 +10,7 @@ import atexit
 import logging
 import os
 from collections import deque
-from contextvars import Context, copy_context
-from functools import partial
+from contextvars import Context, ContextVar, copy_context
 from weakref import WeakKeyDictionary
 
 from kvorum._io.green import clean_up_thread, spawn_in_main_thread, start_thread, unpatched
@@ -27,6 +26,7 @@ FLUSH_SECONDS_MAX = 5.0
 """How long an exit or a fork waits for the log handlers of one client."""
 
 _native_lock = unpatched("_thread", "allocate_lock")
+_is_in_handler = ContextVar("whether a log handler is running", default=False)
 
 LOGGER = logging.getLogger("kvorum")
 # Without a handler, Python would print warnings in programs that have not configured logging.
@@ -44,9 +44,9 @@ class _Backlog:
         self._waited = 0.0
         """The time spent waiting during `_second`."""
 
-    def add(self, record: logging.LogRecord) -> None:
+    def add(self, context: Context, record: logging.LogRecord) -> None:
         """Queue `record`, and wait briefly for its handlers unless they are already late."""
-        self._records.append((copy_context(), record))
+        self._records.append((context, record))
         if self._handling.acquire(blocking=False):
             _busy.add(self)
             now = boot_time()
@@ -75,7 +75,7 @@ class _Backlog:
         try:
             while self._records:
                 context, record = self._records.popleft()
-                context.run(_run_handlers, record)
+                _run_handlers_in(context, record)
         finally:
             _busy.discard(self)
             self._handling.release()
@@ -97,12 +97,20 @@ def _run_handlers(record: logging.LogRecord) -> None:
     type(LOGGER).handle(LOGGER, record)
 
 
+def _run_handlers_in(context: Context, record: logging.LogRecord) -> None:
+    context.run(_is_in_handler.set, True)
+    context.run(_run_handlers, record)
+
+
 def _handle(record: logging.LogRecord) -> None:
     if (loop := background_loop()) is None:
         _run_handlers(record)
+        return
+    context = copy_context()
     # With gevent or eventlet, a handler's locks and sockets work reliably in only one thread.
-    elif not spawn_in_main_thread(partial(copy_context().run, _run_handlers, record)):
-        _backlogs.setdefault(loop, _Backlog()).add(record)
+    # Unlike `partial`, the lambda adds a frame: handlers for loguru often call `sys._getframe(6)`.
+    if not spawn_in_main_thread(lambda: _run_handlers_in(context, record)):
+        _backlogs.setdefault(loop, _Backlog()).add(context, record)
 
 
 # Replace the methods on the instance, because the application chooses the logger's class.
@@ -112,6 +120,8 @@ vars(LOGGER).update(isEnabledFor=_is_enabled_for, handle=_handle)
 @atexit.register
 def _wait_for_backlogs() -> None:
     """Python aborts if it exits while a daemon thread writes to a standard stream."""
+    if _is_in_handler.get():  # a handler that forks would wait for itself
+        return
     for backlog in _busy.copy():
         backlog.wait(FLUSH_SECONDS_MAX)
 

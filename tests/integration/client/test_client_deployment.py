@@ -241,6 +241,28 @@ def test_client_warns_while_a_greenlet_uses_the_log_handler(cluster: Cluster, fi
     check(code, cluster.endpoints, first=first)
 
 
+@pytest.mark.parametrize("first", ["", GEVENT, EVENTLET], ids=["threads", "gevent", "eventlet"])
+def test_log_handler_can_inspect_the_stack_and_fork(cluster: Cluster, first: str) -> None:
+    code = """
+    import logging, subprocess, sys
+    import kvorum._io.logger
+    kvorum._io.logger.FLUSH_SECONDS_MAX = 1000
+    signal.alarm(30)
+    frames = []
+    def emit(record):
+        if not frames:
+            subprocess.run("true", preexec_fn=os.setsid)
+            frames.append(sys._getframe(6))
+    handler = logging.Handler()
+    handler.emit = emit
+    logging.basicConfig(level="INFO", handlers=[handler])
+    with client() as kv:
+        kv.get("k")
+    until(lambda: frames)
+    """
+    check(code, cluster.endpoints, first=first)
+
+
 def test_log_handler_under_gevent_can_start_a_thread(cluster: Cluster) -> None:
     code = """
     import logging
