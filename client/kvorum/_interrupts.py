@@ -1,4 +1,4 @@
-"""Distinguish interrupts from ordinary errors, and acquire thread locks despite interrupts.
+"""Distinguish interrupts from ordinary errors, and keep locks and iterators usable after one.
 
 The time limits of Celery and RQ are plain exceptions that a signal handler raises once. The SDK
 must neither retry after an interrupt nor replace it, because the application would never see it.
@@ -6,10 +6,42 @@ must neither retry after an interrupt nor replace it, because the application wo
 
 import inspect
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from traceback import walk_tb
 from types import FrameType
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class ResumableMap(Iterator[T]):
+    """Like `map`, but if `function` raises, the next call retries the same item.
+
+    After an interrupt, `map` would skip that item, and a generator would skip all remaining ones.
+    """
+
+    def __init__(self, function: Callable[[Any], T], items: Iterable[object]) -> None:
+        self._function = function
+        self._items = iter(items)
+        self._unread: list[object] = []
+
+    def __next__(self) -> T:
+        return self.next_from(self._items)
+
+    def next_from(self, items: Iterable[object]) -> T:
+        """Like `next`, but take a new item from `items`."""
+        # There are no calls outside `try`, because a signal handler can raise after any call.
+        if self._unread:
+            items = self._unread[:1]
+            del self._unread[:1]
+        for item in items:
+            try:
+                return self._function(item)
+            except BaseException:
+                self._unread.append(item)
+                raise
+        raise StopIteration
 
 
 def acquire_into(acquired: list[bool], acquire: Callable[[bool], bool]) -> None:

@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Any, Generic, Literal, TypeVar
 
 from kvorum._core.scan import Paged
+from kvorum._interrupts import ResumableMap
 from kvorum._types import Bytes, Event, Item, decode_value
 
 T = TypeVar("T")
@@ -107,12 +108,15 @@ def typed_item(raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
 
 
 def typed_items(items: AsyncIterator[Item], codec: Codec[T]) -> AsyncIterator[TypedItem[T]]:
+    return converted(items, lambda item: TypedItem(item, codec))
 
-    async def pages() -> AsyncIterator[Iterable[TypedItem[T]]]:
+
+def converted(items: AsyncIterator[Any], convert: Callable[[Any], T]) -> AsyncIterator[T]:
+    async def pages() -> AsyncIterator[Iterable[T]]:
         assert isinstance(items, Paged)
         async for page in items.pages:
             # Keep the page lazy, because a transaction validates every item that is consumed.
-            yield (TypedItem(item, codec) for item in page)
+            yield ResumableMap(convert, page)
 
     return Paged(pages())
 

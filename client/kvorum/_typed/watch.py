@@ -1,13 +1,15 @@
 """A watch whose events have decoded values."""
 
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
-from kvorum._blocking import BlockingContext, attribute, releasing
+from kvorum._blocking import BlockingContext, BlockingIterator, attribute, releasing
+from kvorum._interrupts import ResumableMap
 from kvorum._io.loop_thread import LoopThread
 from kvorum._kv.watch import BlockingWatch, Watch
-from kvorum._typed.values import Codec, TypedEvent
+from kvorum._typed.values import Codec, TypedEvent, converted
 from kvorum._types import Duration
 
 T = TypeVar("T")
@@ -97,7 +99,8 @@ class BlockingTypedWatch(BlockingContext[TypedWatch[T]]):
     def __init__(self, original: TypedWatch[T], thread: LoopThread) -> None:
         super().__init__(original, thread)
         self._events = BlockingWatch(original._watch, thread)
-        self._codec = original._codec
+        self._convert = partial(TypedEvent, codec=original._codec)
+        self._typed_events: ResumableMap[TypedEvent[T]] = ResumableMap(self._convert, self._events)
 
     close = releasing(TypedWatch[T].close)
     places = attribute(TypedWatch[T].places)
@@ -107,7 +110,7 @@ class BlockingTypedWatch(BlockingContext[TypedWatch[T]]):
         return self
 
     def __next__(self) -> TypedEvent[T]:
-        return TypedEvent(next(self._events), self._codec)
+        return self._typed_events.next_from(self._events)
 
     def next(self, timeout: Duration | None = None) -> TypedEvent[T] | None:
         """Return the next event, or None if none arrives in time.
@@ -121,8 +124,12 @@ class BlockingTypedWatch(BlockingContext[TypedWatch[T]]):
                 kv.put("size", "3")
                 assert watch.next(timeout=10).value == 3
         """
-        event = self._events.next(timeout)
-        return None if event is None else TypedEvent(event, self._codec)
+        # The read is lazy, so that no signal can arrive before `next_from` has the event.
+        events = filter(None, map(self._events.next, [timeout]))
+        try:
+            return self._typed_events.next_from(events)
+        except StopIteration:
+            return None
 
     def present(self) -> Iterator[TypedEvent[T]]:
         """Iterate over the keys that exist when the watch starts, as `"put"` events in key order.
@@ -133,4 +140,5 @@ class BlockingTypedWatch(BlockingContext[TypedWatch[T]]):
             with kv.typed(JSON).watch("size") as watch:
                 assert [event.value for event in watch.present()] == [3]
         """
-        return (TypedEvent(event, self._codec) for event in self._events.present())
+        events = converted(self._original._watch.present(), self._convert)
+        return BlockingIterator(events, self._thread)

@@ -18,11 +18,20 @@ from typing import Any, Self
 
 import pytest
 
-from kvorum import Client, ClientClosed, FencedResource
-from kvorum._blocking import BlockingContext, acquiring, blocking, iterating, releasing
+from kvorum import TEXT, Client, ClientClosed, FencedResource, Item
+from kvorum._blocking import (
+    BlockingContext,
+    BlockingIterator,
+    acquiring,
+    blocking,
+    iterating,
+    releasing,
+)
 from kvorum._client import AsyncClient
+from kvorum._core.scan import Paged
 from kvorum._io.environment import Environment
 from kvorum._io.owner import Owner
+from kvorum._typed.values import typed_items
 from tests.kit.cluster import UNREACHABLE
 from tests.unit.client import interrupts
 from tests.unit.client.client_watch_node import Node, until
@@ -132,16 +141,36 @@ def test_interrupted_iterator_loses_no_items(resource: BlockingResource) -> None
         numbers = resource.numbers()
 
 
+def test_interrupted_typed_scan_loses_no_items(client: Client) -> None:
+    keys = [b"a", b"b"]
+    found: list[bytes] = []
+
+    async def pages() -> AsyncIterator[list[Item]]:
+        yield [Item(key, b"", 1, 1, 1) for key in keys]
+
+    def scenario() -> None:
+        for item in items:
+            found.append(item.key)
+
+    items = BlockingIterator(typed_items(Paged(pages()), TEXT), client._thread)
+    for location in each_interrupt(scenario):
+        scenario()
+        assert found == keys, location
+        found.clear()
+        items = BlockingIterator(typed_items(Paged(pages()), TEXT), client._thread)
+
+
 def test_interrupted_call_with_callback_leaves_no_pending_call(resource: BlockingResource) -> None:
     for _ in each_interrupt(lambda: resource.run_callback(lambda: 42)):
         assert not resource._thread.calls
     assert resource.run_callback(lambda: 42) == 42
 
 
-def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_typed", [False, True])
+def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch, is_typed: bool) -> None:
     node = Node()
     monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=node.connect))
-    with Client("n1:7400") as kv, kv.watch("k") as watch:
+    with Client("n1:7400") as kv, (kv.typed(TEXT) if is_typed else kv).watch("k") as watch:
         kv._thread.run(lambda: until(lambda: node.watches))
         delivered, read = 10, [10]
 
