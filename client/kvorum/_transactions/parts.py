@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import NotAnInteger, OutOfBounds
+from kvorum._interrupts import ResumableMap
 from kvorum._kv.new_jobs import NewJob
 from kvorum._operations import (
     DECIMAL,
@@ -131,9 +132,9 @@ def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
 
 
 class Scanned:
-    """The range that one scan has read so far, and the number of its keys in each group."""
+    """The range that one scan has read so far."""
 
-    __slots__ = ("counts", "range", "range_end", "reverse", "start")
+    __slots__ = ("fetched", "groups", "range", "range_end", "reverse", "start")
 
     def __init__(
         self, start: bytes, range_end: bytes, groups: tuple[int, ...], *, reverse: bool
@@ -141,7 +142,9 @@ class Scanned:
         self.start = start
         self.range_end = range_end
         self.reverse = reverse
-        self.counts = dict.fromkeys(groups, 0)
+        self.groups = groups
+        self.fetched: list[bytes] = []
+        """The stored keys, including those beyond `range`."""
         self.range: tuple[bytes, bytes] | None = None
         """The `(key, range_end)` for the commit to validate. None until the scan reaches a key or
         ends.
@@ -217,7 +220,6 @@ class Parts:
         self,
         pages: AsyncIterator[Iterable[Item]],
         scanned: Scanned,
-        table: RoutingTable,
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
         """Yield `pages`, merged with the writes that were buffered before the iteration started.
@@ -231,19 +233,26 @@ class Parts:
         unseen = sorted(own, reverse=not scanned.reverse)
         left = limit or -1  # without a limit, this never reaches 0
 
+        def consume(entry: tuple[bytes, Item | None]) -> Item:
+            key, item = entry
+            scanned.reach(key)
+            self._note_expiry(item)
+            effective_item = written_item(key, own[key], item) if key in own else item
+            assert effective_item is not None, "deleted keys are not shown"
+            return effective_item
+
         def shown(found: Iterator[tuple[bytes, Item | None]]) -> Iterator[Item]:
             nonlocal left
+            entries = []
             for key, item in found:
-                scanned.reach(key)
-                self._note_expiry(item)
                 if item is not None:
-                    scanned.counts[table.group_of(key)] += 1
-                effective_item = written_item(key, own[key], item) if key in own else item
-                if effective_item is not None:
+                    scanned.fetched.append(key)
+                if not isinstance(own.get(key), Delete):
+                    entries.append((key, item))
                     left -= 1
-                    yield effective_item
                     if left == 0:
-                        return
+                        break
+            return ResumableMap(consume, entries)
 
         async for page in pages:
             yield shown(_merged(page, unseen, scanned))
@@ -281,7 +290,11 @@ class Parts:
             if scanned.range is None:
                 continue
             start, range_end = scanned.range
-            for group, count in scanned.counts.items():
+            counts = dict.fromkeys(scanned.groups, 0)
+            for key in scanned.fetched:
+                if start <= key and (range_end == TO_THE_END or key < range_end):
+                    counts[table.group_of(key)] += 1
+            for group, count in counts.items():
                 part_of(group).scans.add(
                     key=start,
                     range_end=range_end,

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum import JSON, TEXT, Client, Codec, Conflict, DecodeError
 from kvorum._typed import client, transaction, values, view, watch
+from tests.unit.client.interrupts import each_interrupt
 
 
 async def test_invalid_value_raises_an_error_that_names_its_key(kv):
@@ -152,3 +153,23 @@ async def test_typed_scan_that_stops_early_ignores_changes_to_later_keys(kv):
         await kv.put("b", "3")
         t.put("a", first.value + 10)
     assert (await kv.get("a")).text == "11"
+
+
+def test_interrupted_scan_of_a_transaction_loses_no_items(cluster):
+    def scenario():
+        for item in items:
+            found.append(item.key)
+            if item.key == b"c":  # stay within the page
+                break
+
+    with Client(cluster.endpoints) as kv:
+        kv.put_many({"a": "", "c": ""})
+        with kv.typed(TEXT).transaction() as t:
+            t.put("b", "")
+            items = t.scan()
+            found = [next(items).key]
+            for location in each_interrupt(scenario):
+                found += [item.key for item in items]
+                assert found == [b"a", b"b", b"c"], location
+                items = t.scan()
+                found = [next(items).key]

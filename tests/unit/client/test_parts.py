@@ -44,7 +44,7 @@ async def scanned(
     found = pages(sorted(keys, reverse=reverse))
     return [
         f"{one.key.decode()}={one.value.decode()}"
-        async for page in parts.scan(found, progress, TABLE, limit)
+        async for page in parts.scan(found, progress, limit)
         for one in page
     ]
 
