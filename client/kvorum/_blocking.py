@@ -553,17 +553,20 @@ class BlockingIterator(Iterator[T]):
 
     def __next__(self) -> T:
         while True:
-            for item in self._items:  # no call before `return`: a signal could lose the item
+            items = self._items
+            for item in items:  # no call before `return`: a signal could lose the item
                 return item
-            self._fetch_page()
+            self._fetch_page(items)
 
-    def _fetch_page(self) -> None:
-        """Fetch the next page. Several threads may wait for the same fetch."""
+    def _fetch_page(self, exhausted: Iterator[T]) -> None:
+        """Fetch the page after `exhausted`. Several threads may wait for the same fetch."""
         original = self._original
         if original is None:
             raise StopIteration
         fetch = self._thread.call(functools.partial(_next_page, original))
         pending = self._pending.setdefault("page", fetch)  # atomic across threads
+        if self._items is not exhausted:  # another thread has installed a page, so read that first
+            return
         self._thread.wait(pending)
         page = pending.answer()
         if page is None:

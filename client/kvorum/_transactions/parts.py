@@ -134,7 +134,7 @@ def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
 class Scanned:
     """The range that one scan has read so far."""
 
-    __slots__ = ("fetched", "groups", "range", "range_end", "reverse", "start")
+    __slots__ = ("fetched", "groups", "is_finished", "range_end", "reached", "reverse", "start")
 
     def __init__(
         self, start: bytes, range_end: bytes, groups: tuple[int, ...], *, reverse: bool
@@ -145,20 +145,22 @@ class Scanned:
         self.groups = groups
         self.fetched: list[bytes] = []
         """The stored keys, including those beyond `range`."""
-        self.range: tuple[bytes, bytes] | None = None
-        """The `(key, range_end)` for the commit to validate. None until the scan reaches a key or
-        ends.
-        """
+        self.reached: list[bytes] = []
+        """The consumed keys. Threads that share the scan can add them out of order."""
+        self.is_finished = False
 
     def includes(self, key: bytes) -> bool:
         return self.start <= key and (self.range_end == TO_THE_END or key < self.range_end)
 
-    def reach(self, key: bytes) -> None:
-        """Record that the scan has read up to and including `key`."""
-        self.range = (key, self.range_end) if self.reverse else (self.start, key + b"\x00")
-
-    def finish(self) -> None:
-        self.range = (self.start, self.range_end)
+    def range(self) -> tuple[bytes, bytes] | None:
+        """Return the `(key, range_end)` for the commit to validate, or None if nothing was read."""
+        if self.is_finished:
+            return self.start, self.range_end
+        if not self.reached:
+            return None
+        if self.reverse:
+            return min(self.reached), self.range_end
+        return self.start, max(self.reached) + b"\x00"
 
 
 class Parts:
@@ -235,7 +237,7 @@ class Parts:
 
         def consume(entry: tuple[bytes, Item | None]) -> Item:
             key, item = entry
-            scanned.reach(key)
+            scanned.reached.append(key)
             self._note_expiry(item)
             effective_item = written_item(key, own[key], item) if key in own else item
             assert effective_item is not None, "deleted keys are not shown"
@@ -261,7 +263,7 @@ class Parts:
         if unseen:
             yield shown((key, None) for key in reversed(unseen))
         if left:
-            scanned.finish()
+            scanned.is_finished = True
 
     # --- Writing ---
 
@@ -287,9 +289,9 @@ class Parts:
         for key, revision in self._reads.items():
             part_of(table.group_of(key)).reads.add(key=key, mod_revision=revision)
         for scanned in self._scans:
-            if scanned.range is None:
+            if (consumed := scanned.range()) is None:
                 continue
-            start, range_end = scanned.range
+            start, range_end = consumed
             counts = dict.fromkeys(scanned.groups, 0)
             for key in scanned.fetched:
                 if start <= key and (range_end == TO_THE_END or key < range_end):

@@ -15,9 +15,8 @@ Other clients can make a commit fail in two ways:
 import asyncio
 import weakref
 from _thread import RLock  # gevent replaces `threading.RLock`
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import chain
 from operator import index
 from types import TracebackType
 from typing import Literal, Self, SupportsIndex, TypeAlias, TypeVar
@@ -52,7 +51,7 @@ from kvorum._errors import (
     Unavailable,
     UnknownOutcome,
 )
-from kvorum._interrupts import ResumableMap, acquire_into, is_interrupt
+from kvorum._interrupts import acquire_into, is_interrupt
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
@@ -341,20 +340,15 @@ class Transaction:
         query.range.reverse = reverse
         query.range.limit = min(limit, PAGE_ITEMS) or PAGE_ITEMS
 
-        def checked(item: Item) -> Item:
-            # Check when the application consumes the page. After an interrupt of a blocking
-            # client, a page that is never used can still arrive after the transaction's end.
-            self._warn_of_late_scan()
-            return item
-
         async def pages() -> AsyncIterator[Iterable[Item]]:
             table = await self._caller.table("scan", self._timeout)
             groups = table.groups_of_range(key, range_end)
             scanned = Scanned(key, range_end, groups, reverse=reverse)
             found = _scan.items(self._read_page, groups, query, 0)
             async for page in self._parts.scan(found.pages, scanned, limit):
-                # The second iterator is empty, and checks at the end of the page.
-                yield chain(ResumableMap(checked, page), iter(self._warn_of_late_scan, None))
+                # Check when the application consumes the page. After an interrupt of a blocking
+                # client, a page that is never used can still arrive after the transaction's end.
+                yield _CheckedPage(page, self._warn_of_late_scan)
 
         return _scan.Paged(pages())
 
@@ -827,6 +821,23 @@ class Transaction:
         unconfirmed = [group for group in parts if group != primary or protocol == "3pc"]
         appending = [group for group in unconfirmed if parts[group].shares_appends]
         await until_appended(self._caller, self._identity, appending, deadline)
+
+
+class _CheckedPage(Iterator[Item]):
+    """Calls `check` before each item and at the end.
+
+    A generator would end after an interrupt, and `itertools.chain` is not thread-safe.
+    """
+
+    def __init__(self, items: Iterator[Item], check: Callable[[], None]) -> None:
+        self._items = items
+        self._check = check
+
+    def __next__(self) -> Item:
+        self._check()
+        for item in self._items:  # no call before `return`: a signal could lose the item
+            return item
+        raise StopIteration
 
 
 def _needs_redelivery(error: BaseException) -> bool:

@@ -173,3 +173,23 @@ def test_interrupted_scan_of_a_transaction_loses_no_items(cluster):
                 assert found == [b"a", b"b", b"c"], location
                 items = t.scan()
                 found = [next(items).key]
+
+
+def test_scan_with_two_readers_validates_the_items_of_both(cluster):
+    def start():
+        t = kv.typed(TEXT).transaction()
+        items = t.scan()
+        next(items)
+        return t, items
+
+    def read():
+        next(items)
+
+    with Client(cluster.endpoints) as kv:
+        kv.put_many({"a": "", "b": "", "c": ""})
+        t, items = start()
+        # Python switches threads at the same points at which it runs signal handlers.
+        for location in each_interrupt(read, read):
+            with pytest.raises(Conflict), t:
+                kv.put("c", location)
+            t, items = start()

@@ -359,6 +359,39 @@ def test_threads_may_share_an_iterator(resource: BlockingResource) -> None:
             assert sorted(chain.from_iterable(found)) == [0, 1, 2, 3]
 
 
+def test_second_reader_of_a_scan_causes_no_skipped_page(client: Client) -> None:
+    found: list[int] = []
+
+    async def pages() -> AsyncIterator[list[int]]:
+        yield [0, 1, 2]
+        yield [3]
+
+    def read() -> None:
+        found.append(next(items))
+
+    # Python switches threads at the same points at which it runs signal handlers.
+    items = BlockingIterator(Paged(pages()), client._thread)
+    for location in each_interrupt(read, read):
+        assert sorted([*found, *items]) == [0, 1, 2, 3], location
+        found.clear()
+        items = BlockingIterator(Paged(pages()), client._thread)
+
+
+def test_two_readers_may_reach_the_end_of_a_transactions_scan(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def read() -> None:
+        assert next(items, None) is None
+
+    monkeypatch.setattr(AsyncClient, "_environment", Environment(connect=Node().connect))
+    with Client("n1:7400") as kv, suppress(KeyboardInterrupt), kv.transaction() as t:
+        t.put("k", "")
+        next(items := t.scan())
+        for _ in each_interrupt(read, read):
+            next(items := t.scan())
+        raise KeyboardInterrupt  # the node cannot commit
+
+
 def test_error_of_abandoned_call_is_not_logged(resource: BlockingResource) -> None:
     delivered: list[object] = []
 
