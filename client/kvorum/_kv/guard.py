@@ -36,7 +36,8 @@ class Loss(asyncio.Event):
         """A thread-safe function that returns why the lease is lost, or None while it is held."""
 
     def is_set(self) -> bool:
-        return super().is_set() or self.reason() is not None
+        # Read the flag last, because another thread may set it and then discard the reason.
+        return self.reason() is not None or super().is_set()
 
     def set(self) -> None:
         super().set()

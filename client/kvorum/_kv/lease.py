@@ -237,8 +237,8 @@ class Lease:
         return next(filter(None, overdue), None)
 
     def _part_ended(self, reason: str) -> None:
+        self._guard.lose(reason)  # first, because `_loss` reports nothing after `_end`
         self._leases.drop(self._end())
-        self._guard.lose(reason)
 
 
 class BlockingLease(BlockingContext[Lease]):

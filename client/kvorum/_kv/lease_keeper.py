@@ -203,12 +203,14 @@ class LeaseKeeper:
         if self._timer is not None:
             self._timer.cancel()
         kept_leases = self._renewals.kept_leases()
+        reason = "the client was closed"
         for kept_lease in kept_leases:
             if kept_lease.before_close is not None:
                 kept_lease.before_close()
+            kept_lease.loss = reason
         self.drop(kept_leases)
         for kept_lease in kept_leases:
-            kept_lease.ended("the client was closed")
+            kept_lease.ended(reason)
 
     # --- Timer ---
 

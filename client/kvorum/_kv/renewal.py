@@ -36,6 +36,7 @@ class KeptAliveLease:
         "is_overdue",
         "is_renewing",
         "lease",
+        "loss",
         "renew_at",
         "ttl",
         "was_missing",
@@ -52,6 +53,10 @@ class KeptAliveLease:
         """Called before a closing client revokes the lease."""
         self.is_kept = False
         """Whether `Renewals` renews the lease, which is neither lost nor released."""
+        self.loss: str | None = None
+        """The reason for the loss. It is set before `is_kept` is cleared, so that other threads
+        never mistake a lost lease for a released one.
+        """
         self.is_overdue = False
         """Whether `overdue` has reported a loss, which a late renewal must not undo."""
         self.is_renewing = False
@@ -69,10 +74,10 @@ class KeptAliveLease:
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
     def overdue(self, now: float) -> str | None:
-        """Return the reason for the loss if the TTL has passed while `is_kept` is true."""
+        """Return the reason for the loss, also if the TTL has only just passed."""
         is_valid = now < self.expires_at and not self.is_overdue
         if not self.is_kept or is_valid:
-            return None
+            return self.loss
         self.is_overdue = True
         return f"it could not be renewed within its ttl of {self.ttl:g} s"
 
@@ -157,7 +162,9 @@ class Renewals:
         self._plan()
 
     def _end(self, kept_lease: KeptAliveLease, reason: str) -> None:
-        if self.drop(kept_lease):
+        if kept_lease.is_kept:
+            kept_lease.loss = reason
+            self.drop(kept_lease)
             kept_lease.ended(reason)
 
     def _plan(self) -> None:

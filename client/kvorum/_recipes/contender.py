@@ -139,8 +139,9 @@ class Contender:
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
+        self.kept_lease.loss = reason = "its lease expired or was revoked"
         self.abandon()
-        self._end("its lease expired or was revoked")
+        self._end(reason)
 
     def _end(self, reason: str) -> None:
         if self._loss:

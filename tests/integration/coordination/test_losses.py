@@ -5,6 +5,7 @@ end of the block is the last chance to report that another client may have held 
 """
 
 import asyncio
+import logging
 import signal
 import subprocess
 import sys
@@ -90,6 +91,19 @@ async def test_blocked_event_loop_raises_the_loss_on_exit(kv: AsyncClient, clock
         assert not getattr(one, "held", False), name
         with pytest.raises((LockLost, LeaseLost), match="could not be renewed"):
             await one.__aexit__(None, None, None)  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("name", ["lock", "lease"])
+async def test_loss_is_visible_while_it_is_logged(kv, clock, monkeypatch, name):
+    """Other threads run during a log handler, and must not see the resource as held."""
+    held = everything(kv)[name]
+    seen = asyncio.Queue()
+    handler = logging.Handler(logging.WARNING)
+    handler.emit = lambda record: seen.put_nowait(held.lost.is_set())
+    await held.__aenter__()
+    monkeypatch.setattr(logging.getLogger("kvorum"), "handlers", [handler])
+    clock.block()
+    assert await seen.get()
 
 
 def test_stopped_process_detects_its_lost_lock(cluster: Cluster) -> None:
