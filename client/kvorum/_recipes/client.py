@@ -20,7 +20,7 @@ class UpdateTurn:
     """The state that is shared by one client's concurrent updates of the same key.
 
     `lock` makes the updates run one at a time. `item` is the result of the latest read or write of
-    the key, and `since` is the event loop time at which that request was sent.
+    the key, and `since` is the value of `started` when that request was sent.
     """
 
     def __init__(self) -> None:
@@ -28,7 +28,9 @@ class UpdateTurn:
         self.owner: object = None
         """The thread or task that holds `lock`, or None."""
         self.item: Item | None = None
-        self.since = float("-inf")
+        self.started = 0
+        """The number of updates so far. A clock can be too coarse to order updates and requests."""
+        self.since = 0
 
 
 class RecipeClient(KeyValue):

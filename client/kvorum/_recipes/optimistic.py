@@ -91,9 +91,10 @@ class Optimistic:
             item = await kv.optimistic("name").update(lambda old: old or "anonymous")
             assert item.value == b"anonymous"
         """
-        started_at = asyncio.get_running_loop().time()
         budget = CommitBudget(self._client.caller.seconds(timeout))
         turn = self._client.turns.setdefault(self._key, UpdateTurn())
+        turn.started += 1
+        number = turn.started
         owner = current_owner()
         if turn.owner is owner:
             raise InvalidRequest(
@@ -107,13 +108,13 @@ class Optimistic:
             raise self._deadline_error() from None
         turn.owner = owner
         try:
-            return await self._update(turn, function, started_at, budget)
+            return await self._update(turn, function, number, budget)
         finally:
             turn.owner = None
             turn.lock.release()
 
     async def _update(
-        self, turn: UpdateTurn, function: Change, started_at: float, budget: CommitBudget
+        self, turn: UpdateTurn, function: Change, number: int, budget: CommitBudget
     ) -> Item | None:
         loop = asyncio.get_running_loop()
         deadline = budget.deadline
@@ -122,7 +123,7 @@ class Optimistic:
                 await self._client.caller.back_off(attempt, self._remaining(deadline))
             # The first attempt can reuse the cached item if the request that produced the item was
             # sent after this update started. The item is then as fresh as a new read must be.
-            if attempt or turn.since < started_at:
+            if attempt or turn.since < number:
                 await self._read(turn, deadline)
             result = function(None if turn.item is None else turn.item.value)
             value = await result if inspect.isawaitable(result) else result
@@ -143,14 +144,14 @@ class Optimistic:
         )
 
     async def _read(self, turn: UpdateTurn, deadline: float) -> None:
-        now = asyncio.get_running_loop().time()
+        started = turn.started
         turn.item = await self._client.get(self._key, timeout=self._remaining(deadline))
-        turn.since = now
+        turn.since = started
 
     async def _write(self, turn: UpdateTurn, value: bytes, deadline: float) -> Item:
         """Write `value` and keep the lease, or raise `Conflict` if `turn.item` is outdated."""
         item = turn.item
-        now = asyncio.get_running_loop().time()
+        started = turn.started
         lease = 0 if item is None else item.lease
         condition = is_unchanged(self._key, item)
         timeout = self._remaining(deadline)
@@ -167,7 +168,7 @@ class Optimistic:
             version = item.version + 1
             written = Item(self._key, value, item.create_revision, revision, version, lease)
         turn.item = written
-        turn.since = now
+        turn.since = started
         return written
 
     def _remaining(self, deadline: float) -> float:

@@ -94,6 +94,26 @@ async def test_update_propagates_errors_from_the_function(kv: AsyncClient) -> No
     assert await kv.update("word", lambda old: "bye")
 
 
+async def test_update_sees_an_earlier_write_of_the_same_clock_tick(
+    kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seats = kv.counter("refilled", mode="optimistic", minimum=0)
+    await seats.set(0)
+    loop = asyncio.get_running_loop()
+    now = loop.time()
+
+    async def refill(old: bytes | None) -> None:
+        await seats.set(1)
+        with monkeypatch.context() as patch:  # a coarse clock has not advanced since the read
+            patch.setattr(loop, "time", lambda: now)
+            additions.append(asyncio.create_task(seats.add(-1)))
+            await asyncio.sleep(0)
+
+    additions: list[asyncio.Task[int]] = []
+    await kv.update("refilled", refill)
+    assert await additions[0] == 0
+
+
 async def test_update_with_unknown_outcome_is_not_retried(tmp_path: Path) -> None:
     # In the shared cluster, the leadership may be about to return to the preferred leader.
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
