@@ -40,8 +40,9 @@ class RecipeClient(KeyValue):
         super().__init__(caller)
         self.caller = caller
         self.leases = LeaseKeeper(caller)
-        self.turns: WeakValueDictionary[bytes, UpdateTurn] = WeakValueDictionary()
-        """By key. An entry disappears when the last `AsyncClient.update` of its key ends."""
+        self.turns: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, bytes], UpdateTurn]
+        self.turns = WeakValueDictionary()
+        """By event loop and key. A traceback can keep an entry alive after its loop has ended."""
         self.holds = Holds()
         self.waiting: set[tuple[bytes, object]] = set()
         """The key prefix and the thread or task of each acquisition in progress. A thread would

@@ -92,7 +92,7 @@ class Optimistic:
             assert item.value == b"anonymous"
         """
         budget = CommitBudget(self._client.caller.seconds(timeout))
-        turn = self._client.turns.setdefault(self._key, UpdateTurn())
+        turn = self._client.turns.setdefault((asyncio.get_running_loop(), self._key), UpdateTurn())
         turn.started += 1
         number = turn.started
         owner = current_owner()

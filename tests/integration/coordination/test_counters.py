@@ -114,6 +114,20 @@ async def test_update_sees_an_earlier_write_of_the_same_clock_tick(
     assert await additions[0] == 0
 
 
+def test_concurrent_updates_work_in_successive_loops(cluster: Cluster) -> None:
+    kv = cluster.client()
+    seats = kv.counter("sold out", mode="optimistic", minimum=0)
+    errors: list[object] = []  # their tracebacks keep the state of the updates alive
+
+    async def book() -> None:
+        errors.extend(await asyncio.gather(seats.add(-1), seats.add(-1), return_exceptions=True))
+
+    asyncio.run(book())
+    asyncio.run(book())
+    asyncio.run(kv.close())
+    assert [type(error) for error in errors] == 4 * [OutOfBounds]
+
+
 async def test_update_with_unknown_outcome_is_not_retried(tmp_path: Path) -> None:
     # In the shared cluster, the leadership may be about to return to the preferred leader.
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
