@@ -21,6 +21,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import fence_variables
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import run_while_held
+from kvorum_cli.internals import has_expired
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.views.output import escape, name_of, write_note
 
@@ -105,8 +106,8 @@ def lock(
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
     """Hold `wanted` during the block. `title` describes the lock in messages.
 
-    Raise Stop if the lock is busy and `wait` is false, if the wait times out, or if the release
-    finds that another client has broken the lock (``kvorum locks break``).
+    Raise Stop if the lock is busy and `wait` is false, if the wait times out, or if another client
+    has broken the lock (``kvorum locks break``).
     """
 
     async def report_holder() -> None:
@@ -125,11 +126,12 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
         raise Stop(Exit.CONFLICT, f"cannot acquire {title}: it is held by {await _holder(wanted)}")
     try:
         yield wanted
-        was_held = wanted.held
+        is_expired = has_expired(wanted)
     finally:
         await wanted.release()
-    # If another client broke the lock after the last renewal, only the release detects the loss.
-    if was_held and wanted.lost.is_set():
+    # A renewal or the release can detect a break after the command has ended. An expiry is harmless
+    # here, because a command that is still running is stopped before the lock expires.
+    if wanted.lost.is_set() and not is_expired:
         raise Stop(Exit.LOST, f"{title} was broken while the command was running")
 
 

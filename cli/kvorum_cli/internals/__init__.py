@@ -7,7 +7,7 @@ archive is in ``internals.archive``, so that the other commands start without it
 from collections.abc import Sequence
 from datetime import datetime
 
-from kvorum import AsyncClient, ClusterStatus
+from kvorum import AsyncClient, ClusterStatus, Lock
 from kvorum._archive.errors import ArchiveIOError, InvalidArchive
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
@@ -30,6 +30,7 @@ __all__ = [
     "apply_txn",
     "before_prepared_deletes",
     "delete_atomically",
+    "has_expired",
     "readable_point",
     "records_ttls",
     "revision_hint",
@@ -46,6 +47,11 @@ async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) ->
 async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
     timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
     return await snapshots.before_prepared_deletes(timeline, point)
+
+
+def has_expired(lock: Lock) -> bool:
+    """Return whether the acquired `lock` was lost because it could not be renewed in time."""
+    return not lock.held and lock._taken().kept_lease.is_overdue
 
 
 def records_ttls(client: AsyncClient) -> bool:

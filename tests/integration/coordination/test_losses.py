@@ -16,6 +16,8 @@ import pytest
 
 from kvorum import AsyncClient, InvalidRequest, LeaseLost, LockLost, WrongLoop
 from kvorum._io.environment import Environment
+from kvorum_cli.commands import lock as lock_command
+from kvorum_cli.exits import Stop
 from kvorum_proto.clock import boot_time
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 
@@ -104,6 +106,23 @@ async def test_loss_is_visible_while_it_is_logged(kv, clock, monkeypatch, name):
     monkeypatch.setattr(logging.getLogger("kvorum"), "handlers", [handler])
     clock.block()
     assert await seen.get()
+
+
+async def test_break_that_a_renewal_finds_after_a_command_is_reported(kv, clock):
+    async def run():
+        async with lock_command.taken(kv.lock("a", ttl=TTL), "the lock") as lock:
+            await kv.break_lock("a", lock.token)
+            clock.ahead += TTL / 3
+            await lock.lost.wait()
+
+    with pytest.raises(Stop, match="was broken"):
+        await run()
+
+
+async def test_expiry_after_a_command_is_not_reported(kv, clock):
+    async with lock_command.taken(kv.lock("a", ttl=TTL), "the lock") as lock:
+        clock.block()
+    assert lock.lost.is_set()
 
 
 def test_stopped_process_detects_its_lost_lock(cluster: Cluster) -> None:
