@@ -43,7 +43,10 @@ def new_marker() -> str:
     """Return a unique value for `MARKER_VARIABLE`. It starts with this process's session ID, which
     the command's descendants also inherit.
     """
-    return f"{os.getsid(0)}:{os.urandom(8).hex()}"
+    # Keep the markers of enclosing commands. Their watchdogs can kill this command's watchdog, and
+    # must then find this command's orphans.
+    inherited = os.environ.get(MARKER_VARIABLE, "")
+    return f"{os.getsid(0)}:{os.urandom(8).hex()} {inherited}".strip()
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
@@ -151,7 +154,7 @@ def _has(process: int, marker: str) -> bool:
     """Return whether `process` was started with `marker`. False for a zombie."""
     try:
         with open(f"/proc/{process}/environ", "rb") as file:
-            return f"{MARKER_VARIABLE}={marker}".encode() in file.read().split(b"\0")
+            return marker.encode() in file.read()
     except OSError:  # the process has exited or belongs to another user
         return False
 

@@ -166,6 +166,21 @@ def test_wait_children_continues_until_the_lock_is_lost(
     assert (done.returncode, loss.exists()) == (Exit.LOST, True)
 
 
+@pytest.mark.slow
+def test_loss_of_outer_lock_kills_the_orphans_of_an_inner_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WAIT_CHILDREN", "1")
+    loss = tmp_path / "loss"
+    inner = program("sh", "-c", f"sleep {TIMEOUT_SECONDS + 5:g} & echo $!; echo $$")
+    with running(*inner, loss=str(loss)) as (process, _):
+        orphan, command = read_pids(process)
+        expect_gone([command])
+        loss.touch()
+        os.utime(loss, (0, 0))  # the lock has already expired
+        expect_gone([orphan])
+
+
 def test_sigint_ends_wait_for_children(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WAIT_CHILDREN", "1")
     with running("sh", "-c", "trap '' INT; sleep 1000 & echo $!; echo $$") as (process, pid):
