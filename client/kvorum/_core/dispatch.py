@@ -45,7 +45,7 @@ from kvorum._operations import REQUEST_BYTES_CEILING, REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import PartitionTable, ServerFrame, ServerHello
 from kvorum_proto.net.endpoints import Endpoint
-from kvorum_proto.wire.rules import EXPIRY_LAG, rule_of
+from kvorum_proto.wire.rules import EXPIRY_LAG, TOO_FULL_FOR_RANGE, rule_of
 
 SWEEP_SECONDS = 0.050
 """The interval between sweeps, which check the deadlines of all pending calls. A timer per call
@@ -622,6 +622,8 @@ def _hides_outcome(call: Request, error: wire.Error) -> bool:
         return call.session is None and call.arm == "lease_revoke"
     # Sessions do not store these errors, so a retry can get one although an earlier copy was
     # applied. For example, the user may have lost the permission in between.
+    if error.code == wire.RANGE_TOO_LARGE:
+        return error.message.startswith(TOO_FULL_FOR_RANGE)
     return error.code in (wire.LIMIT_EXCEEDED, wire.REQUEST_IDS_FULL, wire.PERMISSION_DENIED)
 
 

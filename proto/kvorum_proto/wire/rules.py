@@ -17,6 +17,8 @@ WRONG_PASSWORD = "no user of this name has this password"
 """The message of a failed login. Every node would return it, so clients do not retry."""
 TOKEN_EXPIRED = "the token has expired: log in again"
 """The message by which clients recognize this routine end of a stream."""
+TOO_FULL_FOR_RANGE = "the disk is too full to delete more than range_keys_max keys atomically"
+"""The start of the only RANGE_TOO_LARGE message that a node returns without a log entry."""
 
 _OPTIONS = (
     "value_bytes_max",

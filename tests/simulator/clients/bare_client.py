@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from kvorum_proto import command_pb2, kv_pb2
+from kvorum_proto.wire.rules import TOO_FULL_FOR_RANGE
 from kvorum_server.kv.sessions.request_ids import COMMANDS
 from tests.simulator.checks.linearizability import NEVER, Call
 from tests.simulator.checks.operations import Get, Operation, Outcome, Scan
@@ -434,6 +435,8 @@ class Client:
                 self._retry_later(request)
             case command_pb2.LIMIT_EXCEEDED | command_pb2.REQUEST_IDS_FULL:
                 # There is no space for the result. A duplicate may still be applied.
+                self._end(request, None)
+            case command_pb2.RANGE_TOO_LARGE if error.message.startswith(TOO_FULL_FOR_RANGE):
                 self._end(request, None)
             case code:
                 _, outcome = outcome_of(

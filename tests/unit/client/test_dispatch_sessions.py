@@ -13,8 +13,9 @@ import pytest
 from kvorum._core.call import CommandCall, Outcome
 from kvorum._core.link import SILENCE_SECONDS
 from kvorum._core.results import LEASE_REVOKE
-from kvorum._errors import LeaseNotFound, LimitExceeded, UnknownOutcome
+from kvorum._errors import LeaseNotFound, LimitExceeded, RangeTooLarge, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
+from kvorum_server.kv.commands.space_admission import TOO_LARGE
 from tests.unit.client.dispatcher_setup import (
     GROUP,
     SESSION,
@@ -120,6 +121,26 @@ def test_rejection_after_lost_response_has_unknown_outcome(code: wire.ErrorCode)
     (copy,) = setup.flush() or setup.pass_time(0.1) or setup.connect()
     setup.answer(copy, error_result(code))
     assert isinstance(error_of(outcome), UnknownOutcome)
+
+
+@pytest.mark.parametrize(
+    ("rejection", "is_retried", "error"),
+    [
+        (TOO_LARGE, False, RangeTooLarge),
+        (TOO_LARGE, True, UnknownOutcome),
+        (wire.Error(code=wire.RANGE_TOO_LARGE), True, RangeTooLarge),
+    ],
+    ids=["full disk", "retry on a full disk", "stored result"],
+)
+def test_range_is_too_large_only_if_no_attempt_was_applied(rejection, is_retried, error):
+    setup = Setup()
+    outcome = setup.put("a")
+    (request,) = setup.start()
+    if is_retried:
+        setup.break_link(request.address)
+        (request,) = setup.flush() or setup.pass_time(0.1) or setup.connect()
+    setup.answer(request, wire.Result(error=rejection))
+    assert isinstance(error_of(outcome), error)
 
 
 def test_full_session_with_other_copy_in_flight_has_unknown_outcome() -> None:

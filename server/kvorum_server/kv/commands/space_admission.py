@@ -21,6 +21,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
+from kvorum_proto.wire.rules import TOO_FULL_FOR_RANGE
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.mvcc import Versions
@@ -63,11 +64,7 @@ PAUSED = Error(
     retry_after_ms=20,
 )
 
-TOO_LARGE = Error(
-    code=RANGE_TOO_LARGE,
-    message="the disk is too full to delete more than range_keys_max keys atomically; delete the "
-    "range in parts",
-)
+TOO_LARGE = Error(code=RANGE_TOO_LARGE, message=f"{TOO_FULL_FOR_RANGE}; delete the range in parts")
 
 
 def needs_space(submission: Submission, is_quota_only: bool) -> bool:
