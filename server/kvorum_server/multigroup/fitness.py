@@ -111,9 +111,12 @@ class Fitness:
         if rank(self.own) != rank(before):
             self._send_at = 0
 
+    def is_due(self, now: int, level: int) -> bool:
+        return now >= self._send_at and level >= FITNESS_LEVEL
+
     def send(self, now: int, level: int, outbox: Outbox) -> None:
         """Send this node's report periodically, and when its rank has changed."""
-        if now >= self._send_at and level >= FITNESS_LEVEL:
+        if self.is_due(now, level):
             self._send_at = now + self._interval_ms
             own = self.own
             links = tuple(link for link in own.links if link in self._peers)

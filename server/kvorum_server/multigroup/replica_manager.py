@@ -290,6 +290,9 @@ class ReplicaManager:
         """The ticks that the node may sleep through. Report them with :meth:`skip_ticks`."""
         if self.bootstrap is None or self.stopping or self.disk_full or self._active:
             return 0
+        # Only a tick sends the report, and heartbeats can extend a follower's sleep many times.
+        if self.fitness.is_due(self._now, self._level):
+            return 0
         return self._skipper.skippable_ticks
 
     def skip_ticks(self, ticks: int) -> None:

@@ -1,5 +1,7 @@
 """Tests of the conditions under which a node skips ticks."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvorum_server.consensus.ready import Role
@@ -70,6 +72,22 @@ def test_heartbeats_of_one_group_do_not_delay_election_of_another(later: int) ->
             follower.tick()
         follower.turn(Received(leader.identity, (envelope,)))
     assert left == 0
+
+
+def test_idle_follower_keeps_its_links_with_a_short_election_timeout() -> None:
+    config = replace(CONFIG, heartbeat_ticks=1, election_ticks_min=9, election_ticks_max=12)
+    cluster = trio(config)
+    leader, follower, _ = cluster.machines
+    cluster.tick(2 * IDLE_REPORT_TICKS)
+    for _ in range(3 * IDLE_REPORT_TICKS):
+        for machine in cluster.machines:
+            if machine.manager.skippable_ticks:
+                machine.now += config.tick_ms
+                machine.manager.skip_ticks(1)
+            else:
+                machine.tick()
+        cluster.settle()
+        assert follower.identity in leader.manager.fitness.own.links
 
 
 def test_idle_ticks_advance_election_timer() -> None:
