@@ -85,18 +85,25 @@ def end(leader: int, marker: str, until: float) -> None:
             send(group, signal.SIGCONT)  # a stopped process cannot handle SIGTERM
         while any(send(group, 0) for group in groups) and now() < deadline:
             select.select([], [], [], POLL_SECONDS)
-    for group in groups | groups_below(leader, marker):
-        send(group, signal.SIGKILL)
+        groups += groups_below(leader, marker)
+    # A process can create another group between a scan and its own death.
+    killed: set[int] = set()
+    while groups:
+        for group in groups:
+            send(group, signal.SIGKILL)
+        killed.update(groups)
+        groups = [group for group in groups_below(leader, marker) if group not in killed]
 
 
-def groups_below(leader: int, marker: str = "") -> set[int]:
+def groups_below(leader: int, marker: str = "") -> list[int]:
     """Return the process group IDs of the process with the PID `leader` and of its descendants.
 
     An orphaned descendant is not found if it has started a new POSIX session, as daemons do, or if
     it belongs to another user.
     """
     # There can be several groups: interactive shells and the `timeout` command create new ones.
-    return {leader, *process_tree_of([leader], marker).values()}
+    # Keep `leader` first, because a script continues if its current step is killed before it.
+    return list(dict.fromkeys([leader, *process_tree_of([leader], marker).values()]))
 
 
 def survivors(leader: int, marker: str) -> list[str]:

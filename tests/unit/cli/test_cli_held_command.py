@@ -215,6 +215,22 @@ def test_job_in_other_process_group_exits_before_release(script: str) -> None:
         assert not any(map(is_running, left))
 
 
+def test_groups_that_start_during_the_kill_are_killed() -> None:
+    marker = watchdog.new_marker()
+    job = f"timeout {TIMEOUT_SECONDS + 5:g} sh -c 'echo $$; exec sleep 1000'"
+    with subprocess.Popen(
+        ["sh", "-c", f"for _ in $(seq 200); do {job} & done; wait"],
+        stdout=subprocess.PIPE,
+        text=True,
+        process_group=0,
+        env={**os.environ, watchdog.MARKER_VARIABLE: marker},
+    ) as process:
+        read_pids(process)
+        watchdog.end(process.pid, marker, until=0.0)
+        process.communicate(timeout=TIMEOUT_SECONDS)  # a surviving job keeps the pipe open
+    assert process.returncode == -signal.SIGKILL
+
+
 def test_daemon_keeps_running() -> None:
     """A cluster or service started under a lock is meant to outlive the command."""
     with running("sh", "-c", f"setsid {BUSY} & sleep 0.1") as (process, _):

@@ -133,7 +133,7 @@ def test_jobs_of_inner_shell_are_killed_with_holder(shell: Shell) -> None:
     output = shell.expect(r"job \d+ of \d+\.")
     job, inner = map(int, re.findall(r"job (\d+) of (\d+)\.", output)[0])
     assert os.getpgid(job) == job, "a job has its own process group"
-    assert groups_below(inner) == {inner, job}
+    assert groups_below(inner) == [inner, job]
     os.kill(holder, signal.SIGKILL)
     shell.expect("Killed")
     shell.type(f"while kill -0 {job} 2>&-; do :; done; echo it is gone")
