@@ -22,7 +22,7 @@ from kvorum_cli.commands.lock import (
 from kvorum_cli.commands.watch import ending_with_reader
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
-from kvorum_cli.guarded.held_command import run_while_held
+from kvorum_cli.guarded.held_command import FinalStop, run_while_held
 from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import escape, json_field, name_of, write_json, write_line
 
@@ -85,7 +85,7 @@ def elect(
             # A later campaign also uses the member addresses that earlier ones discovered.
             return call(campaign_once, name, endpoints=where.endpoints if where.learned else "")
         except Stop as stop:
-            if stop.code not in retried_codes:
+            if stop.code not in retried_codes or isinstance(stop, FinalStop):
                 raise
 
 

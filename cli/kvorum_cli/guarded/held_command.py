@@ -94,6 +94,10 @@ class Held(Protocol):
 H = TypeVar("H", bound=Held)
 
 
+class FinalStop(Stop):
+    """A failure after the user has asked the command to exit, which must not be retried."""
+
+
 async def run_while_held(
     acquisition: AbstractAsyncContextManager[H],
     command: Sequence[str],
@@ -128,8 +132,9 @@ async def run_while_held(
 
     # On termination, leave the wait queue so that later waiters are not blocked.
     with handling_signals([signal.SIGTERM, signal.SIGHUP], give_up):
+        running = HeldCommand(command, name, ttl, stdin)
         try:
-            async with HeldCommand(command, name, ttl, stdin) as running, acquisition as held:
+            async with running, acquisition as held:
                 code = await running.run(
                     held, variables(held), math.inf if wait_children else CHILDREN_SECONDS
                 )
@@ -138,7 +143,7 @@ async def run_while_held(
                 # A `Job` learns its outcome only from the exception that ends its block. Raise the
                 # exception that the job should record now, and the `Stop` for the user after the
                 # block.
-                if running.was_interrupted(code):
+                if running.was_interrupted():
                     stopped = Stop(code, released_after_failure(name, code))
                     raise asyncio.CancelledError  # the delivery does not count as a failure
                 stopped = Stop(code, describe_failure(held, code))
@@ -148,6 +153,10 @@ async def run_while_held(
                 raise stopped from None
             if received and isinstance(error, asyncio.CancelledError):
                 return DIED_BY_SIGNAL + received[0]
+            raise
+        except Stop as stop:
+            if running.was_interrupted():
+                raise FinalStop(stop.code, str(stop)) from None
             raise
 
 
@@ -235,8 +244,9 @@ class HeldCommand:
                 write_note(f"{self._name} was lost while this process was paused")
             raise Stop(Exit.LOST)
 
-    def was_interrupted(self, code: int) -> bool:
-        """Return whether the command ended with `code` because the user stopped this process."""
+    def was_interrupted(self) -> bool:
+        """Return whether the user has asked the command to exit. The command must have ended."""
+        code = self._ended.result()
         # The terminal sends Ctrl-C to the command, not to this process.
         is_from_keyboard = code - DIED_BY_SIGNAL in (signal.SIGINT, signal.SIGQUIT) and os.isatty(0)
         return self._was_signalled or is_from_keyboard

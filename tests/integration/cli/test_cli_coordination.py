@@ -137,6 +137,31 @@ def test_elect_again_campaigns_after_a_pause(cluster: Cluster) -> None:
         assert int(line_of(leader)) > first
 
 
+@pytest.mark.parametrize(
+    "ending",
+    [
+        pytest.param("exit", id="found by the release"),
+        pytest.param("sleep 1000", id="found by a renewal", marks=pytest.mark.slow),
+    ],
+)
+def test_elect_again_exits_after_sigterm_and_a_loss(
+    kvorum: Shell, cluster: Cluster, tmp_path: Path, ending: str
+) -> None:
+    broken = tmp_path / "broken"
+    script = (
+        "trap 'echo stopping' TERM; echo $KVORUM_FENCING_TOKEN; "
+        f"until [ -e {broken} ]; do sleep 0.01; done; {ending}"
+    )
+    arguments = ("elect", "stopped", "--again", "--", "sh", "-c", script)
+    with started(cluster.endpoints, *arguments) as leader:
+        token = line_of(leader)
+        leader.terminate()
+        assert line_of(leader) == "stopping"
+        kvorum("locks", "break", "stopped", token)
+        broken.touch()
+        assert leader.wait(WAIT_TIMEOUT_SECONDS) == Exit.LOST
+
+
 # --- Elections and queues ---
 
 
