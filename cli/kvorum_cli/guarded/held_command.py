@@ -138,7 +138,8 @@ async def run_while_held(
                 code = await running.run(
                     held, variables(held), math.inf if wait_children else CHILDREN_SECONDS
                 )
-                if not code or describe_failure is None:
+                is_unfinished = wait_children and running.has_stopped_children
+                if not (code or is_unfinished) or describe_failure is None:
                     return code
                 # A `Job` learns its outcome only from the exception that ends its block. Raise the
                 # exception that the job should record now, and the `Stop` for the user after the
@@ -161,7 +162,8 @@ async def run_while_held(
 
 
 def released_after_failure(name: str, code: int) -> str:
-    return f"the command failed with exit code {code}, so {name} was released back to the queue"
+    outcome = f"failed with exit code {code}" if code else "was interrupted"
+    return f"the command {outcome}, so {name} was released back to the queue"
 
 
 class HeldCommand:
@@ -182,6 +184,8 @@ class HeldCommand:
         """Whether this process itself has received a stop signal."""
         self._has_children = False
         """Whether any process has outlived the command."""
+        self.has_stopped_children = False
+        """Whether a stop signal may have ended processes that outlived the command."""
         path = find_program(command[0])
         self._marker = watchdog.new_marker()
         read_end, write_end = os.pipe()
@@ -256,6 +260,7 @@ class HeldCommand:
         is_hangup = number == signal.SIGHUP and self._ended.done()
         if number in STOP_SIGNALS or is_hangup:
             self._is_stopping = self._was_signalled = True
+            self.has_stopped_children = self._ended.done()
         # After the command's exit, nothing would resume its suspended children.
         if number != signal.SIGTSTP or not self._ended.done():
             watchdog.send(self._group, number)
@@ -271,6 +276,7 @@ class HeldCommand:
             self._has_children = True
             is_late = watchdog.now() >= deadline
             if is_late or self._is_stopping or loss.done():
+                self.has_stopped_children = self._is_stopping
                 names = ", ".join(children[:CHILDREN_SHOWN_MAX])
                 if len(children) > CHILDREN_SHOWN_MAX:
                     names += f" and {len(children) - CHILDREN_SHOWN_MAX} more"

@@ -200,6 +200,17 @@ def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_
     )
 
 
+def test_job_returns_if_sigterm_ends_the_wait_for_children(kvorum: Shell, cluster: Cluster) -> None:
+    kvorum("queue", "push", "background", "work")
+    script = "(while kill -0 $$; do sleep 0.01; done; echo orphan; exec sleep 1000) &"
+    arguments = ("queue", "pop", "background", "--wait-children", "--", "sh", "-c", script)
+    with started(cluster.endpoints, *arguments) as worker:
+        assert line_of(worker) == "orphan"
+        worker.terminate()
+        assert worker.wait(WAIT_TIMEOUT_SECONDS) == 0
+    assert kvorum("queue", "size", "background") == "1\n"
+
+
 # --- Cluster failures ---
 
 
