@@ -238,7 +238,8 @@ class HeldCommand:
                 await asyncio.wait((self._ended, loss_task), return_when=asyncio.FIRST_COMPLETED)
                 if not (loss_task.done() and loss_task.result()):
                     await self._wait_for_children(children_seconds, loss_task)
-                is_lost = loss_task.done() and loss_task.result()
+                # The loss can precede the first scan for children.
+                is_lost = loss_task.done() and (loss_task.result() or self._has_children)
             finally:
                 loss_task.cancel()
                 await self._end()
@@ -317,7 +318,7 @@ class HeldCommand:
         try:
             os.write(self._watchdog.stdin.fileno(), watchdog.DEADLINE.pack(until))
         except BrokenPipeError:
-            if self._watchdog.wait() == watchdog.OVERDUE:
+            if self._watchdog.wait() in watchdog.OVERDUE_CODES:
                 return  # keep this watchdog, because `_was_killed_overdue` needs its exit code
             # The watchdog itself was killed.
             self._watchdog.communicate()
@@ -326,6 +327,9 @@ class HeldCommand:
 
     def _was_killed_overdue(self) -> bool:
         """Return whether the watchdog killed the command because its deadline had passed."""
+        # A paused CLI cannot have seen the children of a command that exited during the pause.
+        if self._watchdog.returncode == watchdog.OVERDUE_WITH_CHILDREN:
+            return True
         killed = self._has_children or self._process.returncode == -signal.SIGKILL
         return killed and self._watchdog.returncode == watchdog.OVERDUE
 
@@ -348,7 +352,7 @@ class HeldCommand:
         self._variables.close()
         # `communicate` closes the pipe, which makes the watchdog terminate the command.
         await asyncio.to_thread(self._watchdog.communicate)
-        if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # the watchdog was killed
+        if self._watchdog.returncode not in (0, *watchdog.OVERDUE_CODES):  # the watchdog was killed
             watchdog.end(self._group, self._marker, until=0.0)  # sends SIGKILL immediately
         await self._ended
 

@@ -3,7 +3,7 @@
 ``kvorum lock`` could be killed or paused while its command continues and another client acquires
 the lock. The CLI therefore sends deadlines to a watchdog through a pipe. If the pipe closes,
 the command gets SIGTERM, and SIGKILL after GRACE_SECONDS or at the deadline. If the deadline
-passes, the command gets SIGKILL and the watchdog exits with OVERDUE.
+passes, the command gets SIGKILL and the watchdog exits with one of OVERDUE_CODES.
 
 An isolated interpreter runs this file as a script with two arguments. The first is the command's
 process group ID. The second is the command's value of `MARKER_VARIABLE`. The script imports very
@@ -23,6 +23,8 @@ GRACE_SECONDS = 5.0
 POLL_SECONDS = 0.01
 WAIT_SECONDS_MAX = 0.5
 OVERDUE = 3
+OVERDUE_WITH_CHILDREN = 4
+OVERDUE_CODES = (OVERDUE, OVERDUE_WITH_CHILDREN)
 DEADLINE = struct.Struct("d")
 """A deadline on the pipe: a time of :func:`now`."""
 DEADLINES_MAX = 512
@@ -55,8 +57,10 @@ def guard(group: int, marker: str, pipe: int) -> int:
     while read := _next(pipe, until):
         (until,) = DEADLINE.unpack(read[-DEADLINE.size :])  # only the latest deadline counts
     is_overdue = now() >= until
-    end(group, marker, until)
-    return OVERDUE if is_overdue else 0
+    had_children = end(group, marker, until)
+    if not is_overdue:
+        return 0
+    return OVERDUE_WITH_CHILDREN if had_children else OVERDUE
 
 
 def _next(pipe: int, until: float) -> bytes:
@@ -71,14 +75,16 @@ def _next(pipe: int, until: float) -> bytes:
             return b""
 
 
-def end(leader: int, marker: str, until: float) -> None:
-    """Terminate the process `leader`, its group and its descendants.
+def end(leader: int, marker: str, until: float) -> bool:
+    """Terminate the process `leader`, its group and its descendants. Return whether it had any
+    descendants.
 
     SIGKILL follows SIGTERM after the grace period, but no later than `until`. If `until` has
     passed, only SIGKILL is sent.
     """
     deadline = min(until, now() + GRACE_SECONDS)
-    groups = groups_below(leader, marker)
+    family = process_tree_of([leader], marker)
+    groups = _groups_of(leader, family)
     if now() < deadline:
         for group in groups:
             send(group, signal.SIGTERM)
@@ -93,6 +99,7 @@ def end(leader: int, marker: str, until: float) -> None:
             send(group, signal.SIGKILL)
         killed.update(groups)
         groups = [group for group in groups_below(leader, marker) if group not in killed]
+    return len(family) > 1
 
 
 def groups_below(leader: int, marker: str = "") -> list[int]:
@@ -101,9 +108,13 @@ def groups_below(leader: int, marker: str = "") -> list[int]:
     An orphaned descendant is not found if it has started a new POSIX session, as daemons do, or if
     it belongs to another user.
     """
+    return _groups_of(leader, process_tree_of([leader], marker))
+
+
+def _groups_of(leader: int, family: dict[int, int]) -> list[int]:
     # There can be several groups: interactive shells and the `timeout` command create new ones.
     # Keep `leader` first, because a script continues if its current step is killed before it.
-    return list(dict.fromkeys([leader, *process_tree_of([leader], marker).values()]))
+    return list(dict.fromkeys([leader, *family.values()]))
 
 
 def survivors(leader: int, marker: str) -> list[str]:

@@ -355,6 +355,15 @@ def test_command_is_killed_when_holder_is_paused() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("last_step", "code"), [("true", 0), ("sleep 1000 &", Exit.LOST)])
+def test_exit_during_a_pause_is_a_loss_only_if_children_were_killed(last_step, code):
+    with running("sh", "-c", f"echo $$; kill -STOP $PPID; {last_step}", ttl="3") as (process, pid):
+        expect_gone([*read_pids(process, 1), *watchdogs_of(pid)])
+        os.kill(pid, signal.SIGCONT)
+        assert process.wait(TIMEOUT_SECONDS) == code
+
+
+@pytest.mark.slow
 def test_killed_watchdog_is_restarted() -> None:
     with running("sh", "-c", SLEEPER, ttl="3") as (process, pid):
         left = read_pids(process)
