@@ -105,8 +105,8 @@ def end(leader: int, marker: str, until: float) -> bool:
 def groups_below(leader: int, marker: str = "") -> list[int]:
     """Return the process group IDs of the process with the PID `leader` and of its descendants.
 
-    An orphaned descendant is not found if it has started a new POSIX session, as daemons do, or if
-    it belongs to another user.
+    An orphaned descendant in another group is not found if it has started a new POSIX session, as
+    daemons do, if it belongs to another user, or if its environment lacks `marker`.
     """
     return _groups_of(leader, process_tree_of([leader], marker))
 
@@ -122,16 +122,18 @@ def survivors(leader: int, marker: str) -> list[str]:
     if not os.path.isdir("/proc"):
         return [f"process group {leader}"] if send(leader, 0) else []
     groups = groups_below(leader, marker)
-    found = []
-    for process in [pid for pid, _, group, _ in _processes() if group in groups]:
-        try:
-            with open(f"/proc/{process}/stat", errors="replace") as file:
-                pid_and_name, _, fields = file.read().rpartition(") ")
-        except OSError:  # the process has exited
-            continue
-        if not fields.startswith("Z"):  # a zombie has already exited
-            found.append(f"{pid_and_name})")
-    return found
+    members = [pid for pid, _, group, _ in _processes() if group in groups]
+    return [description for pid in members if (description := _describe_running(pid))]
+
+
+def _describe_running(process: int) -> str:
+    """Return "PID (name)", or "" if `process` has exited, even if it is still a zombie."""
+    try:
+        with open(f"/proc/{process}/stat", errors="replace") as file:
+            pid_and_name, _, fields = file.read().rpartition(") ")
+    except OSError:
+        return ""
+    return "" if fields.startswith("Z") else f"{pid_and_name})"
 
 
 def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int]:
@@ -143,6 +145,10 @@ def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int
     """
     processes = list(_processes())
     family = {ancestor: ancestor for ancestor in ancestors}
+    # Only its group identifies an orphan whose environment was cleared, as by `env -i` or `sudo`.
+    family |= {
+        pid: group for pid, _, group, _ in processes if group in family and _describe_running(pid)
+    }
     if marker:
         marked_session = int(marker.partition(":")[0])
         for pid, _, group, session in processes:

@@ -231,6 +231,25 @@ def test_groups_that_start_during_the_kill_are_killed() -> None:
     assert process.returncode == -signal.SIGKILL
 
 
+def test_orphan_without_the_marker_is_killed_with_its_descendants() -> None:
+    job = f"timeout {TIMEOUT_SECONDS + 5:g} sh -c 'echo $$; exec sleep 1000'"
+    with subprocess.Popen(
+        ["sh", "-c", f"({job}; true) &"], stdout=subprocess.PIPE, text=True, process_group=0
+    ) as process:
+        left = read_pids(process, 1)
+    assert watchdog.end(process.pid, watchdog.new_marker(), until=0.0)
+    expect_gone(left)
+
+
+def test_zombie_in_the_group_does_not_count_as_a_descendant() -> None:
+    with (
+        subprocess.Popen(["true"], process_group=0) as leader,
+        subprocess.Popen(["true"], process_group=leader.pid) as zombie,
+    ):
+        expect_gone([zombie.pid])
+        assert not watchdog.end(leader.pid, watchdog.new_marker(), until=0.0)
+
+
 def test_daemon_keeps_running() -> None:
     """A cluster or service started under a lock is meant to outlive the command."""
     with running("sh", "-c", f"setsid {BUSY} & sleep 0.1") as (process, _):
