@@ -32,7 +32,7 @@ from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.output import as_typed, write_note
 
 FORWARDED_SIGNALS = available_signals(
-    "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGUSR1", "SIGUSR2", "SIGWINCH"
+    "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGCONT", "SIGUSR1", "SIGUSR2", "SIGWINCH"
 )
 STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGQUIT")
 """The forwarded signals by which the user asks the command to exit."""

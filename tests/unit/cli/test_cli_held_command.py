@@ -275,6 +275,12 @@ def test_signals_are_forwarded(name: str) -> None:
         assert process.wait(TIMEOUT_SECONDS) == 9
 
 
+def test_sigcont_resumes_a_suspended_command() -> None:
+    resume = "until ps -o stat= -p $$ | grep -q T; do sleep 0.01; done; kill -CONT $PPID"
+    command = program("sh", "-c", f"({resume}) & kill -STOP $$; echo resumed")
+    assert subprocess.check_output(command, timeout=TIMEOUT_SECONDS) == b"resumed\n"
+
+
 def test_inherited_ignored_signal_stays_ignored() -> None:
     script = f"trap '' HUP; exec {' '.join(program('sh', '-c', 'kill -HUP $$ $PPID; echo here'))}"
     done = subprocess.run(
