@@ -257,6 +257,8 @@ class HeldCommand:
         return self._was_signalled or is_from_keyboard
 
     def _forward(self, number: int) -> None:
+        if number in (*STOP_SIGNALS, signal.SIGHUP):
+            self._check_child()  # Python handles these signals before an earlier, pending SIGCHLD
         # A running command may use SIGHUP to reload its configuration, which is not a stop.
         is_hangup = number == signal.SIGHUP and self._ended.done()
         if number in STOP_SIGNALS or is_hangup:

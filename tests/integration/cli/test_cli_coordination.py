@@ -211,6 +211,21 @@ def test_job_returns_if_sigterm_ends_the_wait_for_children(kvorum: Shell, cluste
     assert kvorum("queue", "size", "background") == "1\n"
 
 
+def test_job_returns_if_sigterm_is_handled_before_the_commands_exit(
+    kvorum: Shell, cluster: Cluster
+) -> None:
+    kvorum("queue", "push", "simultaneous", "work")
+    child = "until ps -o stat= -p $$ | grep -q Z; do sleep 0.01; done; echo orphan; exec sleep 1000"
+    script = f"kill -STOP $PPID; ({child}) &"
+    arguments = ("queue", "pop", "simultaneous", "--wait-children", "--", "sh", "-c", script)
+    with started(cluster.endpoints, *arguments) as worker:
+        assert line_of(worker) == "orphan"
+        worker.terminate()
+        worker.send_signal(signal.SIGCONT)
+        assert worker.wait(WAIT_TIMEOUT_SECONDS) == 0
+    assert kvorum("queue", "size", "simultaneous") == "1\n"
+
+
 # --- Cluster failures ---
 
 
