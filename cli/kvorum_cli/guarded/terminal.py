@@ -91,6 +91,8 @@ class Terminal:
         signal.signal(signal.SIGTSTP, before)
         if had_terminal or number in WANTS_TERMINAL:
             self.lend(group)
+        else:  # a nested `kvorum lock` stops with SIGTSTP when its command needs the terminal
+            self.lend_if_interactive(group)
         os.killpg(group, signal.SIGCONT)
 
 

@@ -116,6 +116,14 @@ def test_ctrl_z_suspends_and_fg_resumes(shell: Shell) -> None:
     shell.expect(PROMPT)
 
 
+def test_fg_resumes_nested_commands_that_read_in_the_background(shell: Shell) -> None:
+    shell.type(f"{HELD} {HELD} sh -c 'read line; echo got $line' &")
+    shell.type("until ps -o stat= $! | grep -q T; do sleep 0.01; done; echo re''suming; fg")
+    shell.expect("resuming")
+    shell.type("this")
+    assert shell.expect("got this|not found").endswith("got this")
+
+
 def test_command_suspended_beyond_ttl_is_killed(shell: Shell) -> None:
     shell.type(f"{SHORT_TTL_HOLDER} sh -c 'echo pid $$.; read line'")
     pid = re.findall(r"pid (\d+)\.", shell.expect(r"pid \d+\."))[0]
