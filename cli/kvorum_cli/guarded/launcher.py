@@ -23,10 +23,22 @@ def wait(pipe: int) -> dict[str, str] | None:
     return json.loads(text) if text else None
 
 
+def is_cli_in_foreground() -> bool:
+    try:
+        with open(os.ctermid(), "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgid(os.getppid())
+    except OSError:  # no controlling terminal
+        return False
+
+
 def exec_command(path: str, command: list[str]) -> None:
     """Replace this process with the executable at `path`. `command` includes the program name."""
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # undo Python's SIG_IGN for the program
         signal.signal(number, signal.SIG_DFL)
+    # An interactive Bash ignores SIGTTIN in `$(...)`. The command requests the terminal with that
+    # signal, and its reads would fail without it.
+    if signal.getsignal(signal.SIGTTIN) == signal.SIG_IGN and is_cli_in_foreground():
+        signal.signal(signal.SIGTTIN, signal.SIG_DFL)
     try:
         os.execv(path, command)
     except OSError as error:

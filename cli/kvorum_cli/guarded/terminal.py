@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Self
 
+from kvorum_cli.guarded.watchdog import MARKER_VARIABLE
 from kvorum_cli.signals import available_signals
 from kvorum_cli.views.output import write_note
 
@@ -75,9 +76,10 @@ class Terminal:
         Normally, as after Ctrl-Z, print `note` and suspend the CLI too. When the shell resumes the
         CLI, resume the child.
         """
-        # SIGTTIN or SIGTTOU means that the child tried to use the terminal from the background. If
-        # the child can be moved to the foreground, it can continue immediately.
-        if number in WANTS_TERMINAL and (self.lend(group) or self.has(group)):
+        if number in WANTS_TERMINAL:  # the child tried to use the terminal from the background
+            if not (self.lend(group) or self.has(group)):
+                _request_terminal(number, note)
+                self.lend(group)
             os.killpg(group, signal.SIGCONT)
             return
         had_terminal = self.take_back(group)
@@ -89,11 +91,17 @@ class Terminal:
         before = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         os.killpg(0, signal.SIGTSTP)  # blocks until the shell resumes this job
         signal.signal(signal.SIGTSTP, before)
-        if had_terminal or number in WANTS_TERMINAL:
+        if had_terminal:
             self.lend(group)
-        else:  # a nested `kvorum lock` stops with SIGTSTP when its command needs the terminal
-            self.lend_if_interactive(group)
         os.killpg(group, signal.SIGCONT)
+
+
+def _request_terminal(number: int, note: str) -> None:
+    """Suspend the CLI's process group with the signal `number`, as if it had used the terminal."""
+    # An enclosing `kvorum lock` either lends the terminal immediately or prints its own note.
+    if MARKER_VARIABLE not in os.environ and signal.getsignal(number) != signal.SIG_IGN:
+        write_note(note)
+    os.killpg(0, number)
 
 
 @contextmanager

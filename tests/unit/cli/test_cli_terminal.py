@@ -124,6 +124,18 @@ def test_fg_resumes_nested_commands_that_read_in_the_background(shell: Shell) ->
     assert shell.expect("got this|not found").endswith("got this")
 
 
+def test_nested_command_in_pipeline_reads_terminal(shell: Shell) -> None:
+    shell.type(f"{HELD} {HELD} sh -c 'read line; echo got $line' | cat")
+    shell.type("this")
+    assert shell.expect("got this|suspended").endswith("got this")
+
+
+def test_command_reads_terminal_if_sigttin_is_ignored(shell: Shell) -> None:
+    shell.type(f"(trap '' TTIN; {HELD} sh -c 'read line; echo got $line.') | cat")
+    shell.type("this")
+    assert shell.expect(r"got \w*\.").endswith("got this.")
+
+
 def test_command_suspended_beyond_ttl_is_killed(shell: Shell) -> None:
     shell.type(f"{SHORT_TTL_HOLDER} sh -c 'echo pid $$.; read line'")
     pid = re.findall(r"pid (\d+)\.", shell.expect(r"pid \d+\."))[0]
