@@ -33,6 +33,7 @@ from kvorum_cli.views.output import escape, json_field, key_count, write_json, w
 from kvorum_cli.views.table import console, print_renderables, table_of
 
 RENEWALS_PER_TTL = 3
+RETRY_SECONDS = 0.1
 
 
 @click.group(cls=CommandGroup)
@@ -82,23 +83,27 @@ def keep_alive(lease: int, once: bool) -> None:
     Keeps retrying while the cluster is unreachable, because the lease may still be valid. Exits
     with 1 if the lease does not exist, and with 7 if it expires or is revoked later.
     """
+    call(lambda client: _keep_alive(client, lease, once=once), str(lease))
 
-    async def run(client: AsyncClient) -> None:
-        ttl = await client.keep_alive(lease)
+
+async def _keep_alive(client: AsyncClient, lease: int, *, once: bool) -> None:
+    ttl = await client.keep_alive(lease)
+    _print_renewal(lease, ttl)
+    while not once:
+        await asyncio.sleep(ttl / RENEWALS_PER_TTL)
+        ttl = await _renew(client, lease)
         _print_renewal(lease, ttl)
-        while not once:
-            await asyncio.sleep(ttl / RENEWALS_PER_TTL)
-            try:
-                ttl = await client.keep_alive(lease)
-            except (Unavailable, DeadlineExceeded, UnknownOutcome):
-                continue
-            except LeaseNotFound:
-                raise Stop(
-                    Exit.LOST, f"lease {lease} has ended and its keys were deleted"
-                ) from None
-            _print_renewal(lease, ttl)
 
-    call(run, str(lease))
+
+async def _renew(client: AsyncClient, lease: int) -> float:
+    """Renew `lease` as soon as the cluster is reachable, and return its TTL."""
+    while True:
+        try:
+            return await client.keep_alive(lease)
+        except (Unavailable, DeadlineExceeded, UnknownOutcome):
+            await asyncio.sleep(RETRY_SECONDS)
+        except LeaseNotFound:
+            raise Stop(Exit.LOST, f"lease {lease} has ended and its keys were deleted") from None
 
 
 def _print_renewal(lease: int, ttl: float) -> None:

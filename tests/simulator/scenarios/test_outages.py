@@ -3,10 +3,12 @@
 import asyncio
 import logging
 
+import click
 import pytest
 
 from kvorum import KvorumError
 from kvorum._core import directory
+from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_server.config import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import quiet_cluster
@@ -88,3 +90,21 @@ def test_backoff_does_not_delay_failover(monkeypatch: pytest.MonkeyPatch, fault:
     with_backoff = [failover_seconds(seed, fault) for seed in range(3)]
     monkeypatch.setattr(directory, "SEARCH_SECONDS_MAX", directory.SEARCH_SECONDS)
     assert with_backoff == [failover_seconds(seed, fault) for seed in range(3)]
+
+
+def test_cli_keeps_lease_alive_if_two_renewals_fail() -> None:
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            lease = await kv.grant_lease(60)
+            await kv.put("service", "up", lease=lease)
+            renewing = asyncio.create_task(_keep_alive(kv, lease, once=False))
+            await asyncio.sleep(19)
+            setup.cluster.network.split([process.endpoint], setup.cluster.endpoints.values())
+            await asyncio.sleep(32)
+            setup.cluster.network.heal()
+            await asyncio.sleep(15)
+            renewing.cancel()
+            assert await kv.get("service") is not None
+
+    with click.Context(keep_alive), quiet_cluster() as setup:
+        setup.enter(program).start()
