@@ -124,7 +124,9 @@ async def run_while_held(
     assert waiting is not None, "a coroutine runs in a task"
     received: list[int] = []
     stopped: Stop | None = None
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, child exits cannot be observed
+    # SIGCHLD reports the command's exit, but the parent process may have ignored or blocked it.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
 
     def give_up(number: int) -> None:
         received.append(number)

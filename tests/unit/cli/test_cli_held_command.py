@@ -300,6 +300,14 @@ def test_command_runs_when_parent_ignores_sigchld() -> None:
     assert done.returncode == 0
 
 
+def test_exit_is_detected_when_parent_blocks_sigchld() -> None:
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
+    try:
+        subprocess.run(program("true"), timeout=TIMEOUT_SECONDS, check=True)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
 def test_sigterm_cancels_wait_for_lock() -> None:
     with running("true", loss="taken") as (process, pid):
         os.kill(pid, signal.SIGTERM)
