@@ -77,7 +77,8 @@ class Ledger:
         name = f"{stage}/{job.value.decode()}"
         attempt = name, object()
         self.maybe_removed.add(attempt)
-        self.removed[name] += await queue.remove(job.id)
+        is_removed = await queue.remove(job.id)  # another task may change the count meanwhile
+        self.removed[name] += is_removed
         self.maybe_removed.remove(attempt)
 
     async def anomalies(self, kv):
