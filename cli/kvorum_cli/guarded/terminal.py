@@ -16,12 +16,16 @@ from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Self
 
-from kvorum_cli.guarded.watchdog import MARKER_VARIABLE
+from kvorum_cli.guarded.watchdog import MARKER_VARIABLE, is_orphaned
 from kvorum_cli.signals import available_signals
 from kvorum_cli.views.output import write_note
 
 STANDARD_STREAMS = (0, 1, 2)
 WANTS_TERMINAL = available_signals("SIGTTIN", "SIGTTOU")
+ORPHAN_NOTE = (
+    "the command was killed, because it needs the terminal and the shell that started it in the "
+    "background has exited; run it in the foreground, or without a terminal by using setsid"
+)
 
 
 class Terminal:
@@ -76,8 +80,13 @@ class Terminal:
         Normally, as after Ctrl-Z, print `note` and suspend the CLI too. When the shell resumes the
         CLI, resume the child.
         """
-        if number in WANTS_TERMINAL:  # the child tried to use the terminal from the background
+        if number in WANTS_TERMINAL and self._file is not None:
+            # The child tried to use the terminal from the background.
             if not (self.lend(group) or self.has(group)):
+                if is_orphaned():  # the child would retry forever, while the lease is renewed
+                    os.killpg(group, signal.SIGKILL)
+                    write_note(ORPHAN_NOTE)
+                    return
                 _request_terminal(number, note)
                 self.lend(group)
             os.killpg(group, signal.SIGCONT)

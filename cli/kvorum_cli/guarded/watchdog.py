@@ -161,6 +161,19 @@ def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int
     return family
 
 
+def is_orphaned() -> bool:
+    """Return whether no shell can move this process's group to the foreground; False if unknown."""
+    own_group, session = os.getpgrp(), os.getsid(0)
+    if own_group == session:  # this group regains the terminal after lending it, without a shell
+        return False
+    parents = {pid: parent for pid, parent, group, _ in _processes() if group == own_group}
+    try:
+        sessions = {os.getsid(parent) for parent in parents.values() if parent not in parents}
+    except OSError:  # a parent has just exited
+        return False
+    return bool(sessions) and session not in sessions
+
+
 def _processes() -> Iterator[tuple[int, int, int, int]]:
     """Yield (PID, parent, group, session) for every process; nothing without /proc."""
     for name in os.listdir("/proc") if os.path.isdir("/proc") else ():

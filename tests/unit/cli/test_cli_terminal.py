@@ -136,6 +136,14 @@ def test_command_reads_terminal_if_sigttin_is_ignored(shell: Shell) -> None:
     assert shell.expect(r"got \w*\.").endswith("got this.")
 
 
+def test_orphaned_command_that_reads_terminal_is_killed(shell: Shell, tmp_path: Path) -> None:
+    gate = tmp_path / "gate"
+    script = f"until [ -e {gate} ]; do sleep 0.01; done; read line </dev/tty"
+    shell.type(f"( ({HELD} sh -c '{script}'; echo code $?) & ); touch {gate}")
+    assert shell.expect("lock released|suspended").endswith("lock released")
+    shell.expect("code 137")
+
+
 def test_command_suspended_beyond_ttl_is_killed(shell: Shell) -> None:
     shell.type(f"{SHORT_TTL_HOLDER} sh -c 'echo pid $$.; read line'")
     pid = re.findall(r"pid (\d+)\.", shell.expect(r"pid \d+\."))[0]
