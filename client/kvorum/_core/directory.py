@@ -292,7 +292,10 @@ class Directory:
             if self.suggest(route, error.leader, now):
                 return
         if route.target is link:
-            route.search(now + search_delay(route.steps) * (1 + self._jitter()))
+            # A node that has just restarted may not know the leader yet, although the others do.
+            is_new = now - link.changed_at < PROBE_SECONDS
+            delay = SEARCH_SECONDS if is_new else search_delay(route.steps)
+            route.search(now + delay * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
         """Make the reported leader `address` the target of `route`, and return True.
