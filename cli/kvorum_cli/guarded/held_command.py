@@ -203,6 +203,7 @@ class HeldCommand:
         )
         os.close(read_end)
         self._group = self._process.pid
+        watchdog.mark(self._process.pid, self._marker)
         self._watchdog = self._start_watchdog()
         self._stack = ExitStack()
 

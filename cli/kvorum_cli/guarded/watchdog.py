@@ -18,6 +18,7 @@ import struct
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 GRACE_SECONDS = 5.0
 POLL_SECONDS = 0.01
@@ -33,6 +34,8 @@ MARKER_VARIABLE = "_KVORUM_COMMAND"
 
 It does not start with ``KVORUM_``, because nodes validate all such variables.
 """
+RLIMIT_LOCKS = 10
+"""A resource limit that Linux passes on to child processes, but has not enforced since 2.4.25."""
 
 
 def now() -> float:
@@ -49,6 +52,25 @@ def new_marker() -> str:
     # must then find this command's orphans.
     inherited = os.environ.get(MARKER_VARIABLE, "")
     return f"{os.getsid(0)}:{os.urandom(8).hex()} {inherited}".strip()
+
+
+def mark(process: int, marker: str) -> None:
+    """Also store `marker` in a resource limit of `process`, if the system allows that.
+
+    Descendants keep the limit even if they clear their environment, as ``env -i`` does, or
+    overwrite it with a process title. The limit identifies only the innermost command.
+    """
+    if sys.platform == "linux":
+        import resource
+
+        with suppress(OSError, ValueError):  # ValueError: the hard limit is lower
+            _, hard = resource.prlimit(process, RLIMIT_LOCKS)
+            resource.prlimit(process, RLIMIT_LOCKS, (_limit_of(marker), hard))
+
+
+def _limit_of(marker: str) -> int:
+    _session, random_part = marker.split(maxsplit=1)[0].split(":")
+    return int(random_part, 16) // 2  # a limit is a signed 64-bit integer
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
@@ -106,7 +128,7 @@ def groups_below(leader: int, marker: str = "") -> list[int]:
     """Return the process group IDs of the process with the PID `leader` and of its descendants.
 
     An orphaned descendant in another group is not found if it has started a new POSIX session, as
-    daemons do, if it belongs to another user, or if its environment lacks `marker`.
+    daemons do, if it belongs to another user, or if it has not inherited `marker`.
     """
     return _groups_of(leader, process_tree_of([leader], marker))
 
@@ -140,12 +162,12 @@ def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int
     """Return a dict from PID to process group ID for `ancestors` and all their descendants.
 
     `ancestors` are PIDs. Each is assumed to be the leader of its own process group. Processes that
-    have `marker` in their environment are included too, with their descendants, if they are still
-    in the POSIX session that `marker` names.
+    have inherited `marker` are included too, with their descendants, if they are still in the POSIX
+    session that `marker` names.
     """
     processes = list(_processes())
     family = {ancestor: ancestor for ancestor in ancestors}
-    # Only its group identifies an orphan whose environment was cleared, as by `env -i` or `sudo`.
+    # Only its group identifies an orphan whose marker is missing or unreadable, as after `sudo`.
     family |= {
         pid: group for pid, _, group, _ in processes if group in family and _describe_running(pid)
     }
@@ -188,12 +210,16 @@ def _processes() -> Iterator[tuple[int, int, int, int]]:
 
 
 def _has(process: int, marker: str) -> bool:
-    """Return whether `process` was started with `marker`. False for a zombie."""
+    """Return whether `process` has inherited `marker`. False for a zombie."""
     try:
         with open(f"/proc/{process}/environ", "rb") as file:
-            return marker.encode() in file.read()
+            if marker.encode() in file.read():
+                return True
+        with open(f"/proc/{process}/limits", "rb") as file:
+            has_limit = b" %d " % _limit_of(marker) in file.read()
     except OSError:  # the process has exited or belongs to another user
         return False
+    return has_limit and bool(_describe_running(process))
 
 
 def send(group: int, number: int) -> bool:

@@ -241,6 +241,16 @@ def test_orphan_without_the_marker_is_killed_with_its_descendants() -> None:
     expect_gone(left)
 
 
+@pytest.mark.parametrize("number", slow_after(1, [signal.SIGKILL, signal.SIGTERM]))
+def test_orphan_with_its_own_group_and_a_cleared_environment_is_killed(number: int) -> None:
+    job = f"timeout {TIMEOUT_SECONDS + 5:g} sh -c 'echo $$; exec sleep 1000'"
+    script = f"({job} &); echo $$; exec sleep 1000"
+    with running("env", "-i", "sh", "-c", script) as (process, pid):
+        left = read_pids(process)
+        os.kill(pid, number)
+        expect_gone(left)
+
+
 def test_zombie_in_the_group_does_not_count_as_a_descendant() -> None:
     with (
         subprocess.Popen(["true"], process_group=0) as leader,
