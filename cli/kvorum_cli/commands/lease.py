@@ -91,15 +91,16 @@ async def _keep_alive(client: AsyncClient, lease: int, *, once: bool) -> None:
     _print_renewal(lease, ttl)
     while not once:
         await asyncio.sleep(ttl / RENEWALS_PER_TTL)
-        ttl = await _renew(client, lease)
+        ttl = await _renew(client, lease, ttl)
         _print_renewal(lease, ttl)
 
 
-async def _renew(client: AsyncClient, lease: int) -> float:
+async def _renew(client: AsyncClient, lease: int, ttl: float) -> float:
     """Renew `lease` as soon as the cluster is reachable, and return its TTL."""
     while True:
         try:
-            return await client.keep_alive(lease)
+            # While an attempt waits for one partition, the lease must not expire in the others.
+            return await client.keep_alive(lease, timeout=ttl / RENEWALS_PER_TTL)
         except (Unavailable, DeadlineExceeded, UnknownOutcome):
             await asyncio.sleep(RETRY_SECONDS)
         except LeaseNotFound:

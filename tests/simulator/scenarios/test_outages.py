@@ -108,3 +108,26 @@ def test_cli_keeps_lease_alive_if_two_renewals_fail() -> None:
 
     with click.Context(keep_alive), quiet_cluster() as setup:
         setup.enter(program).start()
+
+
+def test_cli_keeps_lease_alive_while_one_partition_is_down() -> None:
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            lease = await kv.grant_lease(3)
+            for number in range(20):
+                await kv.put(f"service/{number}", "up", lease=lease)
+            renewing = asyncio.create_task(_keep_alive(kv, lease, once=False))
+            await asyncio.sleep(0.5)
+            (node,) = setup.cluster.holders(setup.cluster.key_groups[0])
+            node.crash(power_loss=False)
+            setup.cluster.links_changed()
+            await asyncio.sleep(20)
+            node.start()
+            setup.cluster.links_changed()
+            await asyncio.sleep(10)
+            renewing.cancel()
+            assert await kv.count(prefix="service/") == 20
+
+    cluster = quiet_cluster(nodes=3, partitions=4, replicas=1, config=Config())
+    with click.Context(keep_alive), cluster as setup:
+        setup.enter(program).start()
