@@ -85,9 +85,9 @@ class Presence:
         traceback: TracebackType | None,
     ) -> None:
         assert self._rejoin_task is not None, "the party was joined"
-        self._rejoin_task.cancel()
         try:
-            await asyncio.wait([self._rejoin_task])
+            if self._rejoin_task.cancel():  # a finished task may belong to a closed event loop
+                await asyncio.wait([self._rejoin_task])
         finally:
             contender, self._contender = self._taken(), None
             self._reentry.leave()

@@ -100,7 +100,8 @@ class View(Mapping[bytes, Item]):
         self._notify()
         follower.cancel()
         await self._watch.close()
-        await asyncio.wait([follower])
+        if not follower.done():  # a finished task may belong to a closed event loop
+            await asyncio.wait([follower])
         if not follower.cancelled():
             follower.result()  # raises an unexpected error of the task
 

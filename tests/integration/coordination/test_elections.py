@@ -5,6 +5,7 @@ A party is a named set of live clients that any client can list.
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
@@ -205,3 +206,14 @@ def test_party_works_with_the_blocking_client(cluster: Cluster) -> None:
         with party.join("main") as presence:
             assert [member.token for member in party.members()] == [presence.token]
             assert next(party.observe()) == party.members()
+
+
+def test_party_and_view_can_be_left_in_a_later_event_loop(cluster: Cluster) -> None:
+    kv = cluster.client()
+    party = kv.party("two loops")
+    stack = AsyncExitStack()
+    asyncio.run(stack.enter_async_context(party.join()))
+    asyncio.run(stack.enter_async_context(kv.view(prefix="two loops/")))
+    asyncio.run(stack.aclose())
+    assert asyncio.run(party.members()) == ()
+    asyncio.run(kv.close())
