@@ -116,7 +116,8 @@ class LossGuard:
 
     def lose(self, reason: str) -> None:
         self.record_loss(reason)
-        if self._task is not None:
+        # Each part of a lease can report the loss, but `exit` undoes only one cancellation.
+        if self._task is not None and not self._has_cancelled:
             self._has_cancelled = self._task.cancel()
 
     def exit(self, error: BaseException | None) -> KvorumError | None:

@@ -194,9 +194,11 @@ class Process:
         self._main = self.loop.create_task(self._program(self), name=self.name)
         self._main.add_done_callback(self._ended)
 
-    def _ended(self, main: asyncio.Task[None]) -> None:
-        if not main.cancelled():
-            main.result()
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            task.result()
+        elif task is self._main:
+            require(not self.alive, f"the program of {self.name} ended with a CancelledError")
 
     def pause(self) -> None:
         """Pause the process, like SIGSTOP."""

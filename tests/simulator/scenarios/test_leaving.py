@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kvorum import AsyncClient, InvalidRequest
+from kvorum import AsyncClient, InvalidRequest, LeaseLost
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import ProcessCluster, quiet_cluster, run_processes
 
@@ -83,3 +83,20 @@ def test_reentrant_update_of_same_key_is_rejected() -> None:
             assert item.value == b"free again"
 
     run_processes(program)
+
+
+def test_close_cancels_a_lease_block_once_for_all_its_partitions() -> None:
+    async def block(kv):
+        async with kv.lease(cancel_on_loss=True) as lease:
+            for number in range(20):
+                await kv.put(f"service/{number}", "up", lease=lease)
+            await asyncio.Event().wait()
+
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            task = asyncio.create_task(block(kv))
+            await asyncio.sleep(5)
+        with pytest.raises(LeaseLost, match="the client was closed"):
+            await task
+
+    run_processes(program, partitions=4)
