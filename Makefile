@@ -252,6 +252,7 @@ oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies t
 .PHONY: newest
 newest: ## Run the quick tests, and those that depend on Python's version, on NEWEST_PYTHON=python3.14
 	@$(MAKE) --no-print-directory test VENV=$(NEWEST_VENV) PYTHONS=$(NEWEST_PYTHON) MORE_TESTS="$(VERSION_TESTS)"
+	@$(NEWEST_VENV)/bin/pytest --numprocesses auto $(SCENARIOS)/test_lock_holds.py $(ARGS)
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing

@@ -226,6 +226,9 @@ def _dependent_futures(task: object) -> list[object]:
         for callback, _ in getattr(future, "_callbacks", None) or ():
             cells = getattr(callback, "__closure__", None) or ()
             for value in (*gc.get_referents(*cells), *getattr(callback, "args", ())):
+                # Since Python 3.14, the closure also holds the task that called the wrapper.
+                if isinstance(value, asyncio.Task):
+                    continue
                 if isinstance(value, asyncio.Future) and value not in futures:
                     futures.append(value)
     return futures
