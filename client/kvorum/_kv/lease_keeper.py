@@ -68,6 +68,7 @@ class LeaseKeeper:
         self._renewals = Renewals()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
+        self._timer_loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
         self._revoking: dict[asyncio.Future[LeaseRevokeResult], tuple[int, int]] = {}
         """The group and the lease of each revocation in flight."""
@@ -234,14 +235,16 @@ class LeaseKeeper:
         """Set the shared timer for the next renewal or expiry check. Firing early is harmless."""
         wake_at = self._renewals.wake_at
         if self._timer is not None:
-            if self._timer_at <= wake_at:
+            # A test's redirect replaces the connections, so the loop can change without notice.
+            if self._timer_at <= wake_at and self._timer_loop is asyncio.get_running_loop():
                 return
             self._timer.cancel()
             self._timer = None
         if self._renewals:
             now = self.now()
             seconds = min(max(0.0, wake_at - now), POLL_SECONDS)
-            self._timer = self.caller.connections.pump().loop.call_later(seconds, self._wake)
+            self._timer_loop = self.caller.connections.pump().loop
+            self._timer = self._timer_loop.call_later(seconds, self._wake)
             self._timer_at = now + seconds
 
     def _wake(self) -> None:

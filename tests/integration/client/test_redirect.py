@@ -1,8 +1,10 @@
 """The redirect and the rollback behind the pytest setting ``kvorum_redirect``."""
 
+import asyncio
+
 import pytest
 
-from kvorum import Client
+from kvorum import AsyncClient, Client
 from kvorum.testing import Cluster
 from kvorum.testing._redirect import redirect_clients
 from kvorum.testing._rollback import DELETES_PER_TXN, rolled_back
@@ -39,3 +41,21 @@ def test_rollback_restores_keys_and_recipes(node):
             assert lock.locked()
         assert {item.key: item.text for item in kv.scan()} == {b"expiring": "1", b"leased": "1"}
         assert (jobs.size(), kv.get("leased").lease) == (1, lease)
+
+
+def test_leases_are_renewed_after_a_redirect_in_a_later_event_loop(node, monkeypatch):
+    monkeypatch.setenv("KVORUM_ENDPOINTS", UNREACHABLE)
+    kv = AsyncClient(timeout=30)
+
+    async def hold(until_renewed):
+        async with kv.lock("renewed", ttl=6) as lock:
+            before = lock.remaining
+            while until_renewed and 0 < (remaining := lock.remaining) <= before:
+                before = remaining
+                await asyncio.sleep(0.05)
+            assert lock.held
+
+    for until_renewed in (False, True):
+        with redirect_clients(node.endpoints):
+            asyncio.run(hold(until_renewed))
+    asyncio.run(kv.close())
