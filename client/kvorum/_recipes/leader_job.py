@@ -6,7 +6,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import TypeVar
 
-from kvorum._errors import DeadlineExceeded, LeaseLost, LeaseNotFound, Unavailable, UnknownOutcome
+from kvorum._errors import (
+    DeadlineExceeded,
+    LeaseLost,
+    LeaseNotFound,
+    StaleToken,
+    Unavailable,
+    UnknownOutcome,
+)
 from kvorum._io.logger import LOGGER
 from kvorum._io.owner import Owner
 from kvorum._recipes.election import Election, Leadership
@@ -23,7 +30,7 @@ STOP_POLL_SECONDS = 0.1
 Stop = threading.Event | asyncio.Event
 
 OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome)
-LOSSES = (LeaseLost, LeaseNotFound)
+LOSSES = (LeaseLost, LeaseNotFound, StaleToken)
 
 
 async def run_while_leading(
