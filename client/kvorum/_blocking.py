@@ -428,7 +428,7 @@ class BlockingContext(Blocking[C_co]):
             aexit = original.__aexit__ if is_bound else None
             entered = await original.__aenter__()
             block.aexit = aexit
-            if not self._has_owner or entered is original:
+            if not self._has_owner:
                 return self
             twin = type(self)(entered, local._thread)  # a lock returned a copy for this block
             twin._remake = self._remake
@@ -450,6 +450,18 @@ class BlockingContext(Blocking[C_co]):
 
     else:
         __exit__ = _Exit()
+
+
+class Owned(BlockingContext[C_co]):
+    """The base class of the twins of locks. The copy that a block returns equals its original."""
+
+    _has_owner = True
+
+    def __eq__(self, other: object) -> bool:
+        return self._original == other._original if isinstance(other, Owned) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self._original)
 
 
 class Reopening(BlockingContext[C_co]):

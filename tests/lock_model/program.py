@@ -148,6 +148,7 @@ class Program:
             (6, self.finish, inside),
             (5, self.deposit, inside),
             (2, self.inspect, owners),
+            (2, self.inspect_target, is_lock and [one for one in inside if one.idiom == "stack"]),
             (3, self.reenter, self.kind == "reentrant" and owners),
             (2, self.break_hold, holders),
             (1, self.await_loss, [caller for caller in self.lost if caller.is_owner]),
@@ -258,6 +259,15 @@ class Program:
                 require(tokens.get(lock.token) == expected, "a caller gets the token of another")
 
         self.finished(caller.body.run(check)).result()
+
+    def inspect_target(self, caller):
+        """Use the target of a block in an unrelated thread."""
+
+        async def identify(lock):
+            return lock, lock.token
+
+        target, token = self.finished(caller.body.run(identify)).result()
+        require(target.token == token, "a block's helper gets the token of another")
 
     def reenter(self, caller):
         inner = self.choose_lock(caller.mode)

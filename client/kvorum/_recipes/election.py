@@ -11,8 +11,8 @@ from functools import partial
 
 from kvorum._blocking import (
     Blocking,
-    BlockingContext,
     BlockingEvent,
+    Owned,
     acquiring,
     attribute,
     blocking,
@@ -161,13 +161,11 @@ def _leader(contenders: Mirror) -> Participant | None:
     return None if first is None else participant(first, contenders[first])
 
 
-class BlockingLeadership(BlockingContext[Leadership]):
+class BlockingLeadership(Owned[Leadership]):
     """Blocking version of `Leadership`, with the same methods and properties.
 
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
-
-    _has_owner = True
 
     held = attribute(Leadership.held)
     owned = attribute(Leadership.owned)

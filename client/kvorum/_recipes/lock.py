@@ -25,8 +25,8 @@ There are four special cases:
   function that runs `lock.held or lock.try_acquire()` would keep a lock that its later runs cannot
   use. Such an acquisition therefore fails or waits until the lost hold is released (see
   `_would_be_hidden`).
-* A block in a generator returns a copy of the `Lock` that is *pinned* to the block's hold. The
-  copy's properties describe that hold for every caller.
+* A block returns a copy of the `Lock` that is *pinned* to the block's hold. The copy's properties
+  describe that hold for every caller, including one that outlives the block (see `_pinned_hold`).
 * A lost hold that does not belong to a block is *disowned* once `owned` has reported the loss. Its
   owner may then acquire the lock again without a release.
 * A hold is *ambiguous* if a call in a thread pool acquired it, that call has returned, and the
@@ -44,8 +44,8 @@ from types import TracebackType
 from typing import Self
 
 from kvorum._blocking import (
-    BlockingContext,
     BlockingEvent,
+    Owned,
     acquiring,
     attribute,
     blocking,
@@ -57,7 +57,7 @@ from kvorum._io.owner import Owner
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.fence import Fence
-from kvorum._kv.guard import LossGuard
+from kvorum._kv.guard import Loss, LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.admission import Admission
 from kvorum._recipes.client import RecipeClient
@@ -131,6 +131,12 @@ class Lock:
     def __call__(self, function: F) -> F:
         """Decorate an async function, so that each call holds the lock."""
         return decorate_async(self, function)
+
+    def __eq__(self, other: object) -> bool:
+        return self._state is other._state if isinstance(other, Lock) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self._state)
 
     def __repr__(self) -> str:
         return f"<Lock {self._name} {'held' if self.remaining > 0 else 'not held'}>"
@@ -217,7 +223,7 @@ class Lock:
         if not self._state.acquisitions:
             raise self._not_held()
         caller = Owner.of_caller()
-        hold = self._pinned or inherited_hold(self._related(caller), caller)
+        hold = self._pinned_hold() or inherited_hold(self._related(caller), caller)
         if hold is None:
             hold = self._borrow(caller)
         if hold is None or hold.is_released or not hold.contender.is_held:
@@ -232,8 +238,14 @@ class Lock:
     @property
     def lost(self) -> asyncio.Event:
         """An event that is set when the lock is lost, and cleared by the next acquisition."""
-        hold = self._presumed()
-        return hold.guard.lost if hold else self._state.guard.lost
+        if hold := self._presumed():
+            return hold.guard.lost
+        if (pinned := self._pinned) and pinned.contender.loss():
+            # The next acquisition clears the block's event, but its helpers must still stop.
+            lost = Loss(self._client.leases.resume)
+            lost.set()
+            return lost
+        return self._state.guard.lost
 
     async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the client that currently holds this lock, which may be this client.
@@ -361,10 +373,10 @@ class Lock:
         hold = Hold(self._state, contender, caller, self._guard_for(contender, caller), is_block)
         contender.depth += 1
         self._client.holds.add(hold)
-        pinned = self._pinned
-        is_reentry = pinned is not None and not pinned.is_released and pinned.contender is contender
-        if not is_reentry:
-            self._pinned = None  # the application now uses this copy as an ordinary lock
+        if (pinned := self._pinned) and pinned.contender is not contender:
+            resumes_block = not is_block and pinned is self._released_block(caller)
+            if not resumes_block:
+                self._pinned = None  # the application now uses this copy as an ordinary lock
         return hold
 
     def _forget_disowned(self, caller: Owner) -> None:
@@ -611,12 +623,10 @@ class Lock:
         hold = await self._acquire(timeout=self._timeout, is_block=True)
         assert hold is not None, "a blocking acquisition succeeds or raises"
         hold.guard.enter()
-        if hold.owner.generator is None:
-            return self
-        # A generator may yield the result to an unrelated thread or task, such as a FastAPI route.
+        # The block may pass the result to an unrelated thread or task, such as a FastAPI route.
         pinned = copy(self)
         pinned._pinned = hold
-        pinned._source = self
+        pinned._source = self._source or self
         return pinned
 
     def _released_block(self, caller: Owner) -> Hold | None:
@@ -743,10 +753,20 @@ class Lock:
         self._warn_if_ambiguous(candidates)
         return candidates
 
+    def _pinned_hold(self) -> Hold | None:
+        """Return the hold of a pinned copy, which may be released. None for an ordinary lock."""
+        pinned = self._pinned
+        if pinned is None or not pinned.is_released:
+            return pinned
+        for outer in self._state.claimed():
+            if outer.contender is pinned.contender:  # the block was a re-entry
+                return outer
+        return pinned
+
     def _presumed(self) -> Hold | None:
         """Return the hold that the properties describe."""
-        if self._pinned is not None:
-            return None if self._pinned.is_released else self._pinned
+        if pinned := self._pinned_hold():
+            return None if pinned.is_released else pinned
         caller = Owner.of_caller()
         hold = inherited_hold(self._related(caller), caller)
         return hold or next(iter(self._state.claimed()), None)
@@ -762,7 +782,7 @@ class Lock:
         if self._state.acquisitions == 1:  # there is no other holder that the caller could mean
             return holds[0]
         # A write that has outlived its block must not borrow the hold of the next thread or task.
-        remedy = "let it pass lock.fence, or in a generator yield the value after 'as'"
+        remedy = "let it pass lock.fence, or the value after 'as' in its 'with' statement"
         is_in_thread = holds[0].owner.shares_thread_or_task(caller)
         if len(holds) > 1 or not is_in_thread or holds[0].is_ambiguous(caller):
             raise LockLost(
@@ -807,14 +827,12 @@ def _is_withdrawn_cancellation(error: BaseException | None) -> bool:
     return task is not None and not task.cancelling()
 
 
-class BlockingLock(BlockingContext[Lock]):
+class BlockingLock(Owned[Lock]):
     """Blocking version of `Lock`, with the same methods and properties.
 
     Created by the methods of `Client` and its objects; do not construct it directly. A reentrant
     lock belongs to a thread or greenlet.
     """
-
-    _has_owner = True
 
     held = attribute(Lock.held)
     owned = attribute(Lock.owned)

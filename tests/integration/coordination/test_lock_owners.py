@@ -287,7 +287,7 @@ def test_route_that_names_the_shared_object_is_rejected_or_warned(blocking):
     write = functools.partial(blocking.increment, "requests", holding=lock)
     lock(write)()
     with lock:
-        with pytest.raises(LockLost, match="yield the value after 'as'"):
+        with pytest.raises(LockLost, match="the value after 'as'"):
             in_other_thread(write)
         with pytest.warns(UserWarning, match="in another context"):
             contextvars.Context().run(write)
@@ -303,7 +303,7 @@ def test_late_write_of_a_route_does_not_borrow_the_next_hold(blocking):
             yield entered
 
     with dependency() as first:
-        pass
+        assert first in {lock}
     with dependency() as second:
         assert in_other_thread(lambda: (first.held, second.held)) == (False, True)
         with pytest.raises(LockLost, match="released"):

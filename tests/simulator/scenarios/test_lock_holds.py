@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 
-from kvorum import InvalidRequest, Locked, LockLost
+from kvorum import FencedResource, InvalidRequest, Locked, LockLost
 from tests.simulator.scenarios.process_cluster import run_client
 
 
@@ -356,3 +356,73 @@ def test_tasks_do_not_own_a_lock_through_the_generator_that_runs_their_loop():
     acquired = []
     list(run())
     assert acquired == [True, False]
+
+
+async def state_of(lock):
+    return lock.held, lock.lost.is_set(), lock.token
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_target_of_a_lost_block_never_describes_its_successor(is_resumed):
+    async def program(kv):
+        shared = kv.election("job").campaign()
+        with suppress(LockLost):
+            async with shared as stale:
+                if is_resumed:
+                    await stale.release()
+                    await stale.acquire()
+                await lose(kv, stale)
+        async with shared as successor:
+            assert await unrelated(state_of(successor)) == (True, False, shared.token)
+            assert (stale.held, stale.lost.is_set()) == (False, True)
+            for call in (state_of(stale), stale.proclaim("late")):
+                with pytest.raises(InvalidRequest, match="not held"):
+                    await unrelated(call)
+
+    run_client(program, partitions=1)
+
+
+def test_target_of_an_ended_block_is_not_held_until_it_is_acquired_itself():
+    async def program(kv):
+        shared = kv.lock("job")
+        async with shared as earlier:
+            assert earlier in {shared}
+        async with shared:
+            with pytest.raises(InvalidRequest, match="not held"):
+                await unrelated(state_of(earlier))
+        async with earlier:
+            assert earlier.token == shared.token
+
+    run_client(program, partitions=1)
+
+
+def test_target_of_a_reentry_stays_valid_in_the_outer_block():
+    async def program(kv):
+        shared = kv.lock("job", reentrant=True)
+        async with shared:
+            async with shared as inner:
+                token = inner.token
+            assert await unrelated(state_of(inner)) == (True, False, token)
+
+    run_client(program, partitions=1)
+
+
+def test_leader_campaigns_again_after_a_resource_rejects_its_token():
+    async def program(kv):
+        resource = FencedResource()
+        tokens = []
+
+        async def lead(leadership):
+            tokens.append(leadership.token)
+            if len(tokens) == 1:
+                await kv.break_lock("job", leadership.token)
+                async with kv.election("job").campaign() as rival:
+                    with resource.access(rival.token):
+                        tokens.append(rival.token)
+            with resource.access(leadership.token):
+                return len(tokens)
+
+        with warnings.catch_warnings(action="ignore"):  # the rival runs in the leader's task
+            assert await kv.run_as_leader("job", lead) == 3
+
+    run_client(program, partitions=1)
