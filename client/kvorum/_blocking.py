@@ -22,6 +22,7 @@ import weakref
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
+from copy import copy as shallow_copy
 from types import TracebackType
 from typing import (
     TYPE_CHECKING,
@@ -430,7 +431,9 @@ class BlockingContext(Blocking[C_co]):
             block.aexit = aexit
             if not self._has_owner:
                 return self
-            twin = type(self)(entered, local._thread)  # a lock returned a copy for this block
+            # A lock returns a copy for this block. Its twin keeps the application's attributes.
+            twin = shallow_copy(self)
+            Blocking.__init__(twin, entered, local._thread)
             twin._remake = self._remake
             return twin
 
@@ -457,11 +460,15 @@ class Owned(BlockingContext[C_co]):
 
     _has_owner = True
 
+    def __init__(self, original: C_co, thread: LoopThread) -> None:
+        super().__init__(original, thread)
+        self._identity = object()  # the async object differs in a forked child
+
     def __eq__(self, other: object) -> bool:
-        return self._original == other._original if isinstance(other, Owned) else NotImplemented
+        return self._identity is other._identity if isinstance(other, Owned) else NotImplemented
 
     def __hash__(self) -> int:
-        return hash(self._original)
+        return hash(self._identity)
 
 
 class Reopening(BlockingContext[C_co]):

@@ -85,7 +85,7 @@ class Owner:
         "functions",
         "generator",
         "is_retired",
-        "uses_stack",
+        "stack",
     )
 
     def __init__(self, task: asyncio.Task[object] | None = None) -> None:
@@ -99,8 +99,8 @@ class Owner:
         self._call = _submitted_call(frames)
         self._pool_call = self._call if self._call and _is_in_thread_context() else None
         """The submitted call, unless it has a context of its own."""
-        self.uses_stack = bool(frames) and _module_of(frames[0]) == "contextlib"
-        """Whether an `ExitStack` made the call. Any thread may close a stack."""
+        self.stack = _exit_stack(frames)
+        """Identifies the `ExitStack` that made the call, if any. Any thread may close a stack."""
         self.blocks_loop = (
             task is None and bool(asyncio._get_running_loop()) and not is_for_thread()
         )
@@ -243,6 +243,14 @@ def _application_frames() -> list[FrameType]:
             frames.append(frame)
         frame = _parent(frame)
     return frames
+
+
+def _exit_stack(frames: list[FrameType]) -> "ref[object] | None":
+    """Return the callbacks of the calling `ExitStack`, which `pop_all` passes to the new stack."""
+    if not frames or _module_of(frames[0]) != "contextlib":
+        return None
+    callbacks = getattr(_variable(frames[0], "self"), "_exit_callbacks", None)
+    return None if callbacks is None else ref(callbacks)
 
 
 def _submitted_call(frames: list[FrameType]) -> _PoolCall | None:

@@ -240,12 +240,12 @@ class Lock:
         """An event that is set when the lock is lost, and cleared by the next acquisition."""
         if hold := self._presumed():
             return hold.guard.lost
-        if (pinned := self._pinned) and pinned.contender.loss():
-            # The next acquisition clears the block's event, but its helpers must still stop.
+        lost = self._state.guard.lost
+        if (pinned := self._pinned) and (pinned.contender.loss() or lost.is_set()):
+            # Other acquisitions set and clear the shared event, but this one's outcome is final.
             lost = Loss(self._client.leases.resume)
-            lost.set()
-            return lost
-        return self._state.guard.lost
+            lost.reason = pinned.contender.loss
+        return lost
 
     async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the client that currently holds this lock, which may be this client.
@@ -368,15 +368,15 @@ class Lock:
                 caller.retire()
         if contender is None:
             return None
+        if (pinned := self._pinned) and pinned.contender is not contender:
+            resumes_block = not is_block and pinned is self._released_block(caller)
+            if not resumes_block:
+                self._pinned = None  # the application now uses this copy as an ordinary lock
         if not is_block:
             self._forget_disowned(caller)
         hold = Hold(self._state, contender, caller, self._guard_for(contender, caller), is_block)
         contender.depth += 1
         self._client.holds.add(hold)
-        if (pinned := self._pinned) and pinned.contender is not contender:
-            resumes_block = not is_block and pinned is self._released_block(caller)
-            if not resumes_block:
-                self._pinned = None  # the application now uses this copy as an ordinary lock
         return hold
 
     def _forget_disowned(self, caller: Owner) -> None:
@@ -568,14 +568,14 @@ class Lock:
             hold = inherited_hold(acquired or delegated, caller)
         if hold is not None:
             await self._release(hold)
-        elif releasable := self._state.releasable():
+        elif releasable := self._visible(self._state.releasable()):
             # The caller is unrelated, so `LockState.match_releases` decides which hold ends.
             self._warn_if_ambiguous(releasable[self._state.unmatched_releases :])
             self._state.unmatched_releases += 1
             await self._release()
-        elif not self._state.claimed():
+        elif not (claimed := self._visible(self._state.claimed())):
             raise self._not_held()
-        elif self._state.is_holding():
+        elif any(hold.contender.is_held for hold in claimed):
             raise InvalidRequest(
                 f"{self._name} is held by a 'with' block of another thread or task, which will "
                 "release it; call release() only if lock.owned is true"
@@ -717,13 +717,13 @@ class Lock:
 
     def _related(self, caller: Owner) -> list[Hold]:
         """Return the unreleased holds of this object that `caller` owns or has inherited."""
-        holds = self._client.holds.related(self._queue.prefix, caller)
+        holds = self._visible(self._client.holds.related(self._queue.prefix, caller))
         holds = [hold for hold in holds if hold.lock is self._state and not hold.is_released]
         return [hold for hold in holds if not hold.is_ambiguous(caller)]
 
     def _related_blocks(self, caller: Owner) -> list[Hold]:
         """Like `_related`, but return only blocks, including those that have released the lock."""
-        holds = self._client.holds.related(self._queue.prefix, caller)
+        holds = self._visible(self._client.holds.related(self._queue.prefix, caller))
         blocks = [hold for hold in holds if hold.lock is self._state and hold.is_block]
         return [hold for hold in blocks if hold.is_released or not hold.is_ambiguous(caller)]
 
@@ -738,6 +738,10 @@ class Lock:
 
     def _exiting(self, caller: Owner) -> list[Hold]:
         """Return the hold of the block that `caller` exits, or all that may be that hold."""
+        if caller.stack is not None:
+            for hold in reversed(self._state.holds):
+                if hold.is_block and hold.owner.stack is caller.stack:
+                    return [hold]
         blocks = self._related_blocks(caller)
         # After `ExitStack.push(lock)`, the exit releases a hold that came from `acquire`.
         acquired = [hold for hold in self._related(caller) if not hold.is_disowned]
@@ -747,9 +751,9 @@ class Lock:
             return blocks[-1:]
         # The caller is unrelated. A block that an `ExitStack` has entered is probably exited by a
         # stack too, and one that was entered directly is exited directly.
-        blocks = [hold for hold in self._state.holds if hold.is_block]
-        alike = [hold for hold in blocks if hold.owner.uses_stack == caller.uses_stack]
-        candidates = alike or blocks or self._state.claimed()
+        blocks = self._visible([hold for hold in self._state.holds if hold.is_block])
+        alike = [hold for hold in blocks if (hold.owner.stack is None) == (caller.stack is None)]
+        candidates = alike or blocks or self._visible(self._state.claimed())
         self._warn_if_ambiguous(candidates)
         return candidates
 
@@ -761,7 +765,16 @@ class Lock:
         for outer in self._state.claimed():
             if outer.contender is pinned.contender:  # the block was a re-entry
                 return outer
-        return pinned
+        # A block that has released the lock may acquire the original again in any thread.
+        is_in_block = pinned in self._state.holds
+        return None if is_in_block and self._acquired_for(pinned, error=None) else pinned
+
+    def _visible(self, holds: list[Hold]) -> list[Hold]:
+        """Return `holds`, but for a pinned copy only those of its own acquisition."""
+        pinned = self._pinned_hold()
+        if pinned is None:
+            return holds
+        return [hold for hold in holds if hold.contender is pinned.contender]
 
     def _presumed(self) -> Hold | None:
         """Return the hold that the properties describe."""

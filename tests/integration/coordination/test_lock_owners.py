@@ -678,3 +678,40 @@ def test_block_releases_through_shield_with_eager_tasks(cluster):
             assert not await lock.locked()
 
     asyncio.run(program())
+
+
+def test_target_of_an_ended_block_is_independent_of_later_holds(blocking):
+    lock = blocking.lock("ended")
+    lock.purpose = "report"
+    with lock as ended:
+        assert ended.purpose == "report"
+    lock.acquire()
+    assert not ended.owned
+    with pytest.raises(InvalidRequest, match="not held"):
+        ended.release()
+    lose(blocking, lock, "ended")
+    assert (lock.lost.is_set(), ended.lost.is_set()) == (True, False)
+    lock.release()
+
+
+def test_target_follows_a_block_that_acquires_again_in_an_executor(blocking):
+    lock = blocking.lock("followed")
+    with lock as held:
+        lock.release()
+        assert in_other_thread(lock.acquire) == held.token
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("closed", [0, 1])
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_exit_stack_releases_its_own_permit(blocking, closed, is_moved):
+    permit = blocking.semaphore("stacked", permits=2).permit()
+    with ExitStack() as first, ExitStack() as second:
+        stacks = [first, second]
+        targets = [stack.enter_context(permit) for stack in stacks]
+        if is_moved:
+            in_other_thread(stacks[closed].pop_all().close)
+        else:
+            stacks[closed].close()
+        assert not targets.pop(closed).held
+        assert targets[0].held
