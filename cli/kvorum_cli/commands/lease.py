@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from contextlib import suppress
 
 import click
 
@@ -97,14 +98,26 @@ async def _keep_alive(client: AsyncClient, lease: int, *, once: bool) -> None:
 
 async def _renew(client: AsyncClient, lease: int, ttl: float) -> float:
     """Renew `lease` as soon as the cluster is reachable, and return its TTL."""
-    while True:
-        try:
-            # While an attempt waits for one partition, the lease must not expire in the others.
-            return await client.keep_alive(lease, timeout=ttl / RENEWALS_PER_TTL)
-        except (Unavailable, DeadlineExceeded, UnknownOutcome):
+    attempts: set[asyncio.Task[float]] = set()
+    try:
+        while True:
+            # Attempts overlap. While one waits for an unavailable partition, the lease must not
+            # expire in the other partitions.
+            attempts.add(asyncio.create_task(client.keep_alive(lease)))
+            finished, _ = await asyncio.wait(
+                attempts, timeout=ttl / RENEWALS_PER_TTL, return_when=asyncio.FIRST_COMPLETED
+            )
+            for attempt in finished:
+                attempts.remove(attempt)
+                with suppress(Unavailable, DeadlineExceeded, UnknownOutcome):
+                    return attempt.result()
             await asyncio.sleep(RETRY_SECONDS)
-        except LeaseNotFound:
-            raise Stop(Exit.LOST, f"lease {lease} has ended and its keys were deleted") from None
+    except LeaseNotFound:
+        raise Stop(Exit.LOST, f"lease {lease} has ended and its keys were deleted") from None
+    finally:
+        for attempt in attempts:
+            attempt.cancel()
+        await asyncio.gather(*attempts, return_exceptions=True)
 
 
 def _print_renewal(lease: int, ttl: float) -> None:

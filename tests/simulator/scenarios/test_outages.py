@@ -9,10 +9,11 @@ import pytest
 from kvorum import KvorumError
 from kvorum._core import directory
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
+from kvorum_cli.exits import Stop
 from kvorum_server.config import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import quiet_cluster
-from tests.simulator.world.scheduler import SECOND
+from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 
 def failover_seconds(seed: int, fault: str) -> float:
@@ -129,5 +130,20 @@ def test_cli_keeps_lease_alive_while_one_partition_is_down() -> None:
             assert await kv.count(prefix="service/") == 20
 
     cluster = quiet_cluster(nodes=3, partitions=4, replicas=1, config=Config())
+    with click.Context(keep_alive), cluster as setup:
+        setup.enter(program).start()
+
+
+def test_cli_reports_a_revocation_if_each_renewal_is_slow() -> None:
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            lease = await kv.grant_lease(2)
+            renewing = asyncio.create_task(_keep_alive(kv, lease, once=False))
+            await asyncio.sleep(10)
+            await kv.revoke_lease(lease)
+            with pytest.raises(Stop, match="has ended"):
+                await asyncio.wait_for(renewing, 10)
+
+    cluster = quiet_cluster(delay_min=375 * MILLISECOND)
     with click.Context(keep_alive), cluster as setup:
         setup.enter(program).start()
