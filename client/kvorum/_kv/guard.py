@@ -45,6 +45,11 @@ class Loss(asyncio.Event):
             with suppress(asyncio.InvalidStateError, RuntimeError):  # done, or its loop is closed
                 waiter.set_result(None)
 
+    def refresh(self) -> None:
+        """Wake the waiters if `reason` reports a loss."""
+        if self.is_set():
+            self.set()
+
     async def wait(self) -> Literal[True]:
         if not self.is_set():
             self._resume()

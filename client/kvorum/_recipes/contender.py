@@ -14,10 +14,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
+from weakref import ref
 
 from kvorum._core.results import PUT, TXN
 from kvorum._errors import DeadlineExceeded, Locked, Unavailable, UnknownOutcome
 from kvorum._kv.fence import Fence, own_fence
+from kvorum._kv.guard import Loss
 from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import RecipeKey, prefix_end
@@ -47,6 +49,7 @@ class Contender:
     """
 
     __slots__ = (
+        "_events",
         "_leases",
         "_listeners",
         "_loss",
@@ -77,6 +80,8 @@ class Contender:
         """Whether `leave` signals a handover to the next waiter (see `wait_queue`)."""
         self._loss: str | None = None
         self._listeners: list[Callable[[str], None]] = []
+        self._events: set[ref[Loss]] = set()
+        """Weak, because each re-entry adds one. A `WeakSet`'s callback can swallow an interrupt."""
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Completes if the lease is lost. Only the loop that joined the queue can await it."""
         self.kept_lease = keep(ended=self._end)
@@ -100,6 +105,13 @@ class Contender:
         Unlike `ended`, this still works after the client has moved to another event loop.
         """
         self._listeners.append(listener)
+
+    def report_to(self, event: Loss) -> None:
+        """Make `event` report the loss of this lease, instead of any earlier one."""
+        event.reason = self.loss
+        event.clear()
+        self._events = {reference for reference in self._events if reference() is not None}
+        self._events.add(ref(event))
 
     async def leave(self) -> None:
         """Revoke the lease, and wait until its key is deleted or the cluster is unreachable."""
@@ -152,6 +164,9 @@ class Contender:
         # A listener may cancel the holder's task, which can be the one that is running now.
         for listener in self._listeners:
             asyncio.get_running_loop().call_soon(listener, reason)
+        for reference in self._events:
+            if event := reference():
+                asyncio.get_running_loop().call_soon(event.refresh)
 
 
 class NotEmpty(Exception):

@@ -16,7 +16,7 @@ from weakref import ref
 from kvorum._errors import KvorumError
 from kvorum._io.loop_lock import LoopLock
 from kvorum._io.owner import CallerVar, Owner, recorded_in_context
-from kvorum._kv.guard import LossGuard
+from kvorum._kv.guard import Loss, LossGuard
 from kvorum._recipes.admission import Admission
 from kvorum._recipes.contender import Contender
 
@@ -37,7 +37,8 @@ class Hold:
         is_block: Whether a `with` block or a decorated call releases the hold.
         is_released: Whether the hold has ended. A block's hold stays registered until the block
             exits, so that the exit cannot release the hold of another block.
-        is_resumed: Whether the block's owner has released the lock and called `acquire` again.
+        resumed_by: The caller of `acquire`, if the block has released and acquired the lock again.
+        target_lost: The `lost` event of the block's pinned copy.
         disowned_at: The value of `LockState.acquisitions` when `Lock.owned` reported the loss.
         failed_at: The value of `LockState.acquisitions` when the released block last failed to
             acquire the lock again.
@@ -51,7 +52,8 @@ class Hold:
     guard: LossGuard
     is_block: bool = False
     is_released: bool = False
-    is_resumed: bool = False
+    resumed_by: Owner | None = None
+    target_lost: Loss | None = None
     disowned_at: int | None = None
     failed_at: int | None = None
     successor: "Hold | None" = None
@@ -65,7 +67,13 @@ class Hold:
     def is_from_acquire(self) -> bool:
         """Whether the hold came from `acquire`, so that other threads and tasks may release it."""
         # After a manual `__enter__` and a `release`, the block may never exit.
-        return self.is_resumed or not self.is_block
+        return self.resumed_by is not None or not self.is_block
+
+    def may_postdate(self, caller: Owner) -> bool:
+        """Return whether `caller` may have started under an earlier acquisition of this block."""
+        if self.resumed_by is None or recorded_in_context({ref(self.resumed_by): self}):
+            return False
+        return not (own_hold([self], caller) or self.owner.has_delegated_to(caller))
 
     def record_seen_loss(self) -> None:
         alive = [reference for reference in _seen_losses.get() if reference() is not None]

@@ -116,6 +116,8 @@ class Lock:
         """Set only in a pinned copy."""
         self._source: Lock | None = None
         """The original of such a copy, kept alive so that its `__del__` does not warn."""
+        self._target_lost: Loss | None = None
+        """The `lost` event of such a copy, which acquisitions of the original do not clear."""
 
     # `is_exiting` is a default argument, because module globals may be cleared at exit.
     def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
@@ -232,20 +234,21 @@ class Lock:
                 f"{self._name} is no longer held: {reason or 'it was released'}; nothing was "
                 "written"
             )
+        if hold.may_postdate(caller):
+            raise LockLost(
+                f"{self._name} was released and acquired again by another thread or task, so "
+                "nothing was written; to write for that holder, let it pass lock.fence"
+            )
         contender = hold.contender
         return contender.fence(contender.key, contender.token)
 
     @property
     def lost(self) -> asyncio.Event:
         """An event that is set when the lock is lost, and cleared by the next acquisition."""
-        if hold := self._presumed():
-            return hold.guard.lost
-        lost = self._state.guard.lost
-        if (pinned := self._pinned) and (pinned.contender.loss() or lost.is_set()):
-            # Other acquisitions set and clear the shared event, but this one's outcome is final.
-            lost = Loss(self._client.leases.resume)
-            lost.reason = pinned.contender.loss
-        return lost
+        if self._target_lost is not None and self._pinned_hold():
+            return self._target_lost
+        hold = self._presumed()
+        return hold.guard.lost if hold else self._state.guard.lost
 
     async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the client that currently holds this lock, which may be this client.
@@ -372,6 +375,8 @@ class Lock:
             resumes_block = not is_block and pinned is self._released_block(caller)
             if not resumes_block:
                 self._pinned = None  # the application now uses this copy as an ordinary lock
+        if self._target_lost is not None:  # the application may have stored this event
+            contender.report_to(self._target_lost)
         if not is_block:
             self._forget_disowned(caller)
         hold = Hold(self._state, contender, caller, self._guard_for(contender, caller), is_block)
@@ -627,6 +632,8 @@ class Lock:
         pinned = copy(self)
         pinned._pinned = hold
         pinned._source = self._source or self
+        pinned._target_lost = hold.target_lost = Loss(self._client.leases.resume)
+        hold.contender.report_to(hold.target_lost)
         return pinned
 
     def _released_block(self, caller: Owner) -> Hold | None:
@@ -644,7 +651,10 @@ class Lock:
             block.contender = hold.contender
             block.guard = hold.guard
             block.is_released = False
-            block.is_resumed = True
+            block.resumed_by = hold.owner
+            hold.owner.is_retired = False  # `Hold.may_postdate` needs its record in the context
+            if block.target_lost is not None:
+                block.contender.report_to(block.target_lost)
             block.guard.enter(block.owner.running_task() if is_delegated else None)
         elif released:  # a child task may acquire the lock for the block, or for itself
             released[-1].successor = hold

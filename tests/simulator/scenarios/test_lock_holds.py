@@ -426,3 +426,40 @@ def test_leader_campaigns_again_after_a_resource_rejects_its_token():
             assert await kv.run_as_leader("job", lead) == 3
 
     run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("start", [asyncio.create_task, unrelated])
+def test_helper_from_before_a_release_cannot_write_after_the_block_acquires_again(start):
+    async def program(kv):
+        async def write(delay):
+            await asyncio.sleep(delay)
+            await kv.put("k", str(delay), holding=held)
+
+        async with kv.lock("job") as held:
+            stale = start(write(5))
+            await held.release()
+            await held.acquire()
+            await asyncio.create_task(write(0))
+            with pytest.raises(LockLost):
+                await stale
+
+    run_client(program, partitions=1)
+
+
+def test_event_of_a_target_follows_only_its_own_block():
+    async def program(kv):
+        shared = kv.lock("job")
+        with suppress(LockLost):
+            async with shared as held:
+                event = held.lost
+                monitor = unrelated(event.wait())
+                await shared.release()
+                await shared.acquire()
+                await kv.break_lock("job", held.token)
+        async with shared:
+            assert await monitor
+            assert event.is_set()
+        async with held:
+            assert not event.is_set()
+
+    run_client(program, partitions=1)
