@@ -412,6 +412,10 @@ class BlockingContext(Blocking[C_co]):
         # In a forked child, an inherited lock reports that it is lost, and keeps its token.
         return self._holder()
 
+    def _target(self, entered: Any, thread: LoopThread) -> Self:
+        """Return the twin of `entered`, which is the result of `__aenter__`."""
+        return self
+
     def __enter__(self) -> Self:
         block = getattr(_entering, "block", None)
         if block is None or not block.is_entering(self):
@@ -429,13 +433,7 @@ class BlockingContext(Blocking[C_co]):
             aexit = original.__aexit__ if is_bound else None
             entered = await original.__aenter__()
             block.aexit = aexit
-            if not self._has_owner:
-                return self
-            # A lock returns a copy for this block. Its twin keeps the application's attributes.
-            twin = shallow_copy(self)
-            Blocking.__init__(twin, entered, local._thread)
-            twin._remake = self._remake
-            return twin
+            return self._target(entered, local._thread)
 
         result = local._thread.run(local._bind(enter, (), {}, acquires=True), leave)
         block.has_entered = True  # no calls after this point: a signal could interrupt them
@@ -459,16 +457,24 @@ class Owned(BlockingContext[C_co]):
     """The base class of the twins of locks. The copy that a block returns equals its original."""
 
     _has_owner = True
+    _source: Self | None = None
+    """The twin that this one is a copy of."""
 
-    def __init__(self, original: C_co, thread: LoopThread) -> None:
-        super().__init__(original, thread)
-        self._identity = object()  # the async object differs in a forked child
+    def _target(self, entered: Any, thread: LoopThread) -> Self:
+        twin = shallow_copy(self)  # keeps the attributes that the application has set
+        Blocking.__init__(twin, entered, thread)
+        twin._remake = self._remake
+        twin._source = self._source or self
+        return twin
 
     def __eq__(self, other: object) -> bool:
-        return self._identity is other._identity if isinstance(other, Owned) else NotImplemented
+        # The async objects cannot be compared instead, because a forked child has its own.
+        if not isinstance(other, Owned):
+            return NotImplemented
+        return self is other or self._source is other or other._source is self
 
     def __hash__(self) -> int:
-        return hash(self._identity)
+        return id(self._source or self)
 
 
 class Reopening(BlockingContext[C_co]):

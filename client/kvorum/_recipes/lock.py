@@ -135,7 +135,10 @@ class Lock:
         return decorate_async(self, function)
 
     def __eq__(self, other: object) -> bool:
-        return self._state is other._state if isinstance(other, Lock) else NotImplemented
+        if not isinstance(other, Lock):
+            return NotImplemented
+        # Two copies differ, so that a collection of them can track concurrent holders.
+        return self is other or self._source is other or other._source is self
 
     def __hash__(self) -> int:
         return hash(self._state)
@@ -775,9 +778,14 @@ class Lock:
         for outer in self._state.claimed():
             if outer.contender is pinned.contender:  # the block was a re-entry
                 return outer
-        # A block that has released the lock may acquire the original again in any thread.
-        is_in_block = pinned in self._state.holds
-        return None if is_in_block and self._acquired_for(pinned, error=None) else pinned
+        if pinned not in self._state.holds:  # the block has exited
+            return pinned
+        # The block has released the lock. If it has acquired the original again without resuming
+        # this hold, as in a nested block or an executor, the copy acts like the original.
+        queue = self._queue
+        if queue.prefix in queue.excluded_by and self._own_under(queue.prefix, Owner.of_caller()):
+            return None
+        return None if self._acquired_for(pinned, error=None) else pinned
 
     def _visible(self, holds: list[Hold]) -> list[Hold]:
         """Return `holds`, but for a pinned copy only those of its own acquisition."""

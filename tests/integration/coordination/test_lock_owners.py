@@ -698,6 +698,8 @@ def test_target_follows_a_block_that_acquires_again_in_an_executor(blocking):
     lock = blocking.lock("followed")
     with lock as held:
         lock.release()
+        with lock as nested:
+            assert nested.token == held.token
         assert in_other_thread(lock.acquire) == held.token
     assert not lock.locked()
 
@@ -709,6 +711,7 @@ def test_exit_stack_releases_its_own_permit(blocking, closed, is_moved):
     with ExitStack() as first, ExitStack() as second:
         stacks = [first, second]
         targets = [stack.enter_context(permit) for stack in stacks]
+        assert targets[0] != targets[1]
         if is_moved:
             in_other_thread(stacks[closed].pop_all().close)
         else:
