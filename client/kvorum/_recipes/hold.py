@@ -37,7 +37,9 @@ class Hold:
         is_block: Whether a `with` block or a decorated call releases the hold.
         is_released: Whether the hold has ended. A block's hold stays registered until the block
             exits, so that the exit cannot release the hold of another block.
-        resumed_by: The caller of `acquire`, if the block has released and acquired the lock again.
+        is_resumed: Whether the block's owner has released the lock and called `acquire` again.
+        resumed_by: The caller of the last such `acquire` that got a new token.
+        is_bypassed: Whether the lock was acquired after the block's release, without resuming it.
         target_lost: The `lost` event of the block's pinned copy.
         disowned_at: The value of `LockState.acquisitions` when `Lock.owned` reported the loss.
         failed_at: The value of `LockState.acquisitions` when the released block last failed to
@@ -52,7 +54,9 @@ class Hold:
     guard: LossGuard
     is_block: bool = False
     is_released: bool = False
+    is_resumed: bool = False
     resumed_by: Owner | None = None
+    is_bypassed: bool = False
     target_lost: Loss | None = None
     disowned_at: int | None = None
     failed_at: int | None = None
@@ -67,7 +71,18 @@ class Hold:
     def is_from_acquire(self) -> bool:
         """Whether the hold came from `acquire`, so that other threads and tasks may release it."""
         # After a manual `__enter__` and a `release`, the block may never exit.
-        return self.resumed_by is not None or not self.is_block
+        return self.is_resumed or not self.is_block
+
+    def resume(self, acquired: "Hold") -> None:
+        """Continue this released block with the unregistered hold `acquired`."""
+        if acquired.contender is not self.contender:
+            self.resumed_by = acquired.owner
+            acquired.owner.is_retired = False  # `may_postdate` needs its record in the context
+        self.contender = acquired.contender
+        self.guard = acquired.guard
+        self.is_released = self.is_bypassed = False
+        self.is_resumed = True
+        self.lock.released_blocks.remove(self)
 
     def may_postdate(self, caller: Owner) -> bool:
         """Return whether `caller` may have started under an earlier acquisition of this block."""
@@ -110,6 +125,7 @@ class LockState:
         prefix: The key prefix of the lock's wait queue.
         guard: The guard that successive holds share, because a program may keep its `lost` event.
         holds: The registered holds, as an ordered set.
+        released_blocks: The holds of the running blocks that have released the lock.
         polling: Held by the first of the callers that wait for the release of a lost hold.
         acquisitions: The number of acquisitions so far, without re-entries.
         unmatched_releases: The releases by unrelated callers whose holds are not known yet.
@@ -118,6 +134,7 @@ class LockState:
     prefix: bytes
     guard: LossGuard
     holds: dict[Hold, None] = field(default_factory=dict)
+    released_blocks: set[Hold] = field(default_factory=set)
     admission: Admission | None = None
     polling: LoopLock = field(default_factory=LoopLock)
     acquisitions: int = 0
@@ -125,6 +142,16 @@ class LockState:
 
     def is_holding(self) -> bool:
         return any(not hold.is_released and hold.contender.is_held for hold in list(self.holds))
+
+    def bypass_released_blocks(self, acquired: Contender) -> None:
+        """Make the targets of `released_blocks` act like the original lock.
+
+        A nested block, a child task or an executor may have acquired the lock for any of them.
+        """
+        for block in self.released_blocks:
+            block.is_bypassed |= block.contender is not acquired
+            if block.target_lost is not None:
+                acquired.report_to(block.target_lost)
 
     def record_seen_free(self) -> None:
         _seen_free.set((self.prefix, self.acquisitions))
@@ -214,6 +241,7 @@ class Holds:
             return
         prefix = hold.lock.prefix
         del hold.lock.holds[hold]
+        hold.lock.released_blocks.discard(hold)
         del self._by_prefix[prefix][ref(hold.owner)]
         if not self._by_prefix[prefix]:
             del self._by_prefix[prefix]

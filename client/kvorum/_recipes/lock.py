@@ -228,7 +228,8 @@ class Lock:
         if not self._state.acquisitions:
             raise self._not_held()
         caller = Owner.of_caller()
-        hold = self._pinned_hold() or inherited_hold(self._related(caller), caller)
+        pinned = self._pinned_hold()
+        hold = pinned or inherited_hold(self._related(caller), caller)
         if hold is None:
             hold = self._borrow(caller)
         if hold is None or hold.is_released or not hold.contender.is_held:
@@ -237,7 +238,9 @@ class Lock:
                 f"{self._name} is no longer held: {reason or 'it was released'}; nothing was "
                 "written"
             )
-        if hold.may_postdate(caller):
+        # For a copy, `hold` may be a re-entry, which does not know that the block was resumed.
+        block = self._pinned if pinned and self._pinned else hold
+        if block.may_postdate(caller):
             raise LockLost(
                 f"{self._name} was released and acquired again by another thread or task, so "
                 "nothing was written; to write for that holder, let it pass lock.fence"
@@ -384,6 +387,7 @@ class Lock:
             self._forget_disowned(caller)
         hold = Hold(self._state, contender, caller, self._guard_for(contender, caller), is_block)
         contender.depth += 1
+        self._state.bypass_released_blocks(contender)
         self._client.holds.add(hold)
         return hold
 
@@ -574,6 +578,8 @@ class Lock:
         if hold is None:
             delegated = [hold for hold in related if hold.owner.has_delegated_to(caller)]
             hold = inherited_hold(acquired or delegated, caller)
+        if hold is None and self._pinned_hold():
+            hold = next(iter(self._visible(self._state.releasable())), None)
         if hold is not None:
             await self._release(hold)
         elif releasable := self._visible(self._state.releasable()):
@@ -621,6 +627,7 @@ class Lock:
         if hold.is_block:
             # A release does not report a loss, but the block may still exit with its cancellation.
             hold.cancelled_by = hold.guard.exit(asyncio.CancelledError()) or hold.cancelled_by
+            self._state.released_blocks.add(hold)
         else:
             self._client.holds.remove(hold)
         hold.contender.depth -= 1
@@ -651,13 +658,7 @@ class Lock:
         if released and (block := self._released_block(hold.owner)):
             is_delegated = block.owner.has_delegated_to(hold.owner)
             self._client.holds.remove(hold)
-            block.contender = hold.contender
-            block.guard = hold.guard
-            block.is_released = False
-            block.resumed_by = hold.owner
-            hold.owner.is_retired = False  # `Hold.may_postdate` needs its record in the context
-            if block.target_lost is not None:
-                block.contender.report_to(block.target_lost)
+            block.resume(hold)
             block.guard.enter(block.owner.running_task() if is_delegated else None)
         elif released:  # a child task may acquire the lock for the block, or for itself
             released[-1].successor = hold
@@ -778,14 +779,7 @@ class Lock:
         for outer in self._state.claimed():
             if outer.contender is pinned.contender:  # the block was a re-entry
                 return outer
-        if pinned not in self._state.holds:  # the block has exited
-            return pinned
-        # The block has released the lock. If it has acquired the original again without resuming
-        # this hold, as in a nested block or an executor, the copy acts like the original.
-        queue = self._queue
-        if queue.prefix in queue.excluded_by and self._own_under(queue.prefix, Owner.of_caller()):
-            return None
-        return None if self._acquired_for(pinned, error=None) else pinned
+        return None if pinned.is_bypassed else pinned
 
     def _visible(self, holds: list[Hold]) -> list[Hold]:
         """Return `holds`, but for a pinned copy only those of its own acquisition."""

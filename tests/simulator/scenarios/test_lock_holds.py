@@ -463,3 +463,58 @@ def test_event_of_a_target_follows_only_its_own_block():
             assert not event.is_set()
 
     run_client(program, partitions=1)
+
+
+def test_target_reports_the_loss_of_an_acquisition_by_a_child_task():
+    async def program(kv):
+        async def acquire():
+            await shared.acquire()
+
+        shared = kv.read_write_lock("job").read()
+        with suppress(LockLost):
+            async with shared as held:
+                monitor = unrelated(held.lost.wait())
+                await shared.release()
+                await asyncio.create_task(acquire())
+                await kv.break_lock("job", held.token)
+        assert await monitor
+        assert held.lost.is_set()
+
+    run_client(program, partitions=1)
+
+
+def test_helper_of_a_reentrant_block_can_write_only_while_the_token_is_unchanged():
+    async def program(kv):
+        async def write(target):
+            await kv.put("k", "v", holding=target)
+
+        shared = kv.lock("job", reentrant=True)
+        async with shared as outer:
+            async with shared as inner:
+                await shared.release()
+                await shared.acquire()
+                await unrelated(write(inner))
+            await shared.release()
+            await shared.acquire()
+            async with shared:
+                await shared.release()
+                with pytest.raises(LockLost):
+                    await unrelated(write(outer))
+                await shared.acquire()
+
+    run_client(program, partitions=1)
+
+
+def test_helper_releases_the_permit_of_its_target():
+    async def program(kv):
+        shared = kv.semaphore("pool", permits=2).permit()
+        token = await unrelated(shared.acquire())
+        async with shared as held:
+            await held.release()
+            await held.acquire()
+            await unrelated(held.release())
+            assert [info.token for info in await kv.locks("pool")] == [token]
+            await held.acquire()
+        await shared.release()
+
+    run_client(program, partitions=1)
