@@ -110,8 +110,9 @@ class Contender:
         """Make `event` report the loss of this lease, instead of any earlier one."""
         event.reason = self.loss
         event.clear()
-        self._events = {reference for reference in self._events if reference() is not None}
         self._events.add(ref(event))
+        if len(self._events).bit_count() == 1:  # a power of two, so that the cost is amortized
+            self._events = {reference for reference in self._events if reference() is not None}
 
     async def leave(self) -> None:
         """Revoke the lease, and wait until its key is deleted or the cluster is unreachable."""
