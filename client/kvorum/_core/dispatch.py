@@ -372,7 +372,8 @@ class Dispatcher:
                 overdue.append(call)
             route = call.route
             if route.is_spread:
-                if call.carriers and now - call.sent_at > SILENCE_SECONDS:
+                is_old = now - call.sent_at > SILENCE_SECONDS
+                if call.carriers and (is_old or call.carriers[-1].is_silent(now)):
                     slow.append(call)
             elif call.carriers and now - call.sent_at > _silence_max(route):
                 if route.target in call.carriers:
@@ -389,7 +390,8 @@ class Dispatcher:
             self.pending.fail(call, failure_at_deadline(call, self.describe(), reachable))
         for route in self._routes.values():
             route.discard_completed()
-            self._review_target(route, route in unanswered, now)
+            is_ignored = not route.is_spread and route.is_ignored(now, _silence_max(route))
+            self._review_target(route, is_ignored or route in unanswered, now)
         self.directory.end_dead_streams(now)
         for link in self.directory.forget():
             self._drop_target(link, now)

@@ -124,6 +124,16 @@ class Link:
         self.avoided_until = now + AVOID_SUSPECT_SECONDS
         self.health.eject(now)
 
+    def is_silent(self, now: float) -> bool:
+        """Return whether nothing has arrived since a request `SILENCE_SECONDS` ago, which may have
+        been abandoned.
+        """
+        if now - self.received_at > SILENCE_SECONDS:
+            for call in self.in_flight.values():  # oldest first
+                if call.sent_at >= self.received_at:
+                    return now - call.sent_at > SILENCE_SECONDS
+        return False
+
     def is_avoided(self, now: float) -> bool:
         return self.suspect and now < self.avoided_until
 

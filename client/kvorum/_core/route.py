@@ -184,6 +184,19 @@ class Route:
     def silent(self, now: float, wait_timeout: float) -> bool:
         return now - max(self.targeted_at, self.responded_at) > wait_timeout
 
+    def is_ignored(self, now: float, wait_timeout: float) -> bool:
+        """Return whether the target has served nothing since a request `wait_timeout` seconds ago.
+
+        Abandoned requests count too, because every call may have a shorter timeout.
+        """
+        since = max(self.targeted_at, self.responded_at)
+        if self.target is None or self.probe_sent_at < since or not self.silent(now, wait_timeout):
+            return False
+        calls = self.target.in_flight.values()
+        return any(
+            call.route is self and since <= call.sent_at < now - wait_timeout for call in calls
+        )
+
 
 def requeue(calls: list[Request]) -> None:
     routes: dict[Route, list[Request]] = {}

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from contextlib import suppress
 
 import click
 import pytest
@@ -91,6 +92,42 @@ def test_backoff_does_not_delay_failover(monkeypatch: pytest.MonkeyPatch, fault:
     with_backoff = [failover_seconds(seed, fault) for seed in range(3)]
     monkeypatch.setattr(directory, "SEARCH_SECONDS_MAX", directory.SEARCH_SECONDS)
     assert with_backoff == [failover_seconds(seed, fault) for seed in range(3)]
+
+
+SHORT_CALLS = {
+    "put": lambda kv, seconds: kv.put("key", "after", timeout=seconds),
+    "get": lambda kv, seconds: kv.get("key", timeout=seconds),
+    "balanced get": lambda kv, seconds: kv.get("key", max_staleness=0, timeout=seconds),
+    "cancelled put": lambda kv, seconds: asyncio.wait_for(kv.put("key", "after"), seconds),
+}
+
+
+@pytest.mark.parametrize("seconds", [0.03, 0.3])
+@pytest.mark.parametrize("name", SHORT_CALLS)
+def test_calls_with_short_timeouts_leave_a_paused_leader(name: str, seconds: float) -> None:
+    async def program(process: Process) -> None:
+        async def repeat(duration: float) -> None:
+            end = process.loop.time() + duration
+            while process.loop.time() < end:
+                with suppress(KvorumError, TimeoutError):
+                    await SHORT_CALLS[name](kv, seconds)
+                await asyncio.sleep(0.05)
+
+        async with process.client(balancing="round_robin") as kv:
+            await kv.put("key", "before")
+            await repeat(0.5)
+            (group,) = setup.cluster.key_groups
+            leader = next(n for n in setup.cluster.nodes if n.manager.replicas[group].is_leader)
+            leader.pause()
+            setup.cluster.links_changed()
+            await repeat(2)
+            for _ in range(6):
+                await SHORT_CALLS[name](kv, seconds)
+            leader.resume()
+            setup.cluster.links_changed()
+
+    with quiet_cluster(nodes=3, config=Config()) as setup:
+        setup.enter(program).start()
 
 
 def test_cli_keeps_lease_alive_if_two_renewals_fail() -> None:
