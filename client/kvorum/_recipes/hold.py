@@ -39,7 +39,7 @@ class Hold:
             exits, so that the exit cannot release the hold of another block.
         is_resumed: Whether the block's owner has released the lock and called `acquire` again.
         resumed_by: The caller of the last such `acquire` that got a new token.
-        is_bypassed: Whether the lock was acquired after the block's release, without resuming it.
+        is_bypassed: Whether the lock may have been acquired for the block without resuming it.
         target_lost: The `lost` event of the block's pinned copy.
         disowned_at: The value of `LockState.acquisitions` when `Lock.owned` reported the loss.
         failed_at: The value of `LockState.acquisitions` when the released block last failed to
@@ -142,16 +142,6 @@ class LockState:
 
     def is_holding(self) -> bool:
         return any(not hold.is_released and hold.contender.is_held for hold in list(self.holds))
-
-    def bypass_released_blocks(self, acquired: Contender) -> None:
-        """Make the targets of `released_blocks` act like the original lock.
-
-        A nested block, a child task or an executor may have acquired the lock for any of them.
-        """
-        for block in self.released_blocks:
-            block.is_bypassed |= block.contender is not acquired
-            if block.target_lost is not None:
-                acquired.report_to(block.target_lost)
 
     def record_seen_free(self) -> None:
         _seen_free.set((self.prefix, self.acquisitions))

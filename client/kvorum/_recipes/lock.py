@@ -387,7 +387,8 @@ class Lock:
             self._forget_disowned(caller)
         hold = Hold(self._state, contender, caller, self._guard_for(contender, caller), is_block)
         contender.depth += 1
-        self._state.bypass_released_blocks(contender)
+        if self._state.released_blocks:
+            self._bypass_released_blocks(hold)
         self._client.holds.add(hold)
         return hold
 
@@ -651,6 +652,17 @@ class Lock:
         released = [block for block in self._related_blocks(caller) if block.is_released]
         delegated = [block for block in released if block.owner.has_delegated_to(caller)]
         return own_hold(released, caller) or inherited_hold(delegated, caller)
+
+    def _bypass_released_blocks(self, hold: Hold) -> None:
+        """Make the target of each block for which `hold` may be meant act like the original."""
+        related = self._client.holds.related(self._queue.prefix, hold.owner)
+        # Nothing links an executor's call to the block (see `_acquired_for`).
+        may_be_submitted = not hold.is_block and hold.owner.running_task() is None
+        for block in self._state.released_blocks:
+            if block in related or (may_be_submitted and not block.contender.loss()):
+                block.is_bypassed |= block.contender is not hold.contender
+                if block.target_lost is not None:
+                    hold.contender.report_to(block.target_lost)
 
     def _resume_block(self, hold: Hold) -> None:
         """Give `hold` to the enclosing block, if the lock was released inside that block."""

@@ -476,6 +476,7 @@ def test_target_reports_the_loss_of_an_acquisition_by_a_child_task():
                 monitor = unrelated(held.lost.wait())
                 await shared.release()
                 await asyncio.create_task(acquire())
+                await unrelated(shared(asyncio.sleep)(0))  # another reader
                 await kv.break_lock("job", held.token)
         assert await monitor
         assert held.lost.is_set()
