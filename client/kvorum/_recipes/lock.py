@@ -657,7 +657,7 @@ class Lock:
         """Make the target of each block for which `hold` may be meant act like the original."""
         related = self._client.holds.related(self._queue.prefix, hold.owner)
         # Nothing links an executor's call to the block (see `_acquired_for`).
-        may_be_submitted = not hold.is_block and hold.owner.running_task() is None
+        may_be_submitted = related == [hold] and not (hold.is_block or hold.owner.running_task())
         for block in self._state.released_blocks:
             if block in related or (may_be_submitted and not block.contender.loss()):
                 block.is_bypassed |= block.contender is not hold.contender
@@ -791,7 +791,8 @@ class Lock:
         for outer in self._state.claimed():
             if outer.contender is pinned.contender:  # the block was a re-entry
                 return outer
-        return None if pinned.is_bypassed else pinned
+        is_in_block = pinned in self._state.released_blocks
+        return None if is_in_block and pinned.is_bypassed else pinned
 
     def _visible(self, holds: list[Hold]) -> list[Hold]:
         """Return `holds`, but for a pinned copy only those of its own acquisition."""

@@ -702,6 +702,8 @@ def test_target_follows_a_block_that_acquires_again_in_an_executor(blocking):
             assert nested.token == held.token
         assert in_other_thread(lock.acquire) == held.token
     assert not lock.locked()
+    with lock:
+        assert not held.held
 
 
 @pytest.mark.parametrize("closed", [0, 1])
