@@ -657,7 +657,7 @@ class Lock:
         """Make the target of each block for which `hold` may be meant act like the original."""
         related = self._client.holds.related(self._queue.prefix, hold.owner)
         # Nothing links an executor's call to the block (see `_acquired_for`).
-        may_be_submitted = related == [hold] and not (hold.is_block or hold.owner.running_task())
+        may_be_submitted = not (related or hold.is_block or hold.owner.running_task())
         for block in self._state.released_blocks:
             if block in related or (may_be_submitted and not block.contender.loss()):
                 block.is_bypassed |= block.contender is not hold.contender

@@ -700,6 +700,8 @@ def test_target_follows_a_block_that_acquires_again_in_an_executor(blocking):
         lock.release()
         with lock as nested:
             assert nested.token == held.token
+        lock.acquire()
+        lock.release()
         assert in_other_thread(lock.acquire) == held.token
     assert not lock.locked()
     with lock:
