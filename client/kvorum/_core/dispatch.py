@@ -202,7 +202,7 @@ class Dispatcher:
         self._next_sweep = 0.0
         self.directory.reset()
         for route in self._routes.values():
-            route.reset()
+            route.reset(self.addresses())
 
     # --- Events ---
 

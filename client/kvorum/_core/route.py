@@ -38,6 +38,7 @@ class Route:
         "commands",
         "commit",
         "cursor",
+        "first_cursor",
         "group",
         "is_probing",
         "is_spread",
@@ -87,6 +88,8 @@ class Route:
         self.redirects = 0
         self.cursor = 0
         """The position in the list of nodes at which the round-robin order continues."""
+        self.first_cursor = 0
+        """The `cursor` after the last `reset`."""
         self.steps = 0
         """The number of nodes tried since one last served this group."""
         self.term = self.revision = self.commit = 0
@@ -138,13 +141,20 @@ class Route:
         self.redirects = 0
         self.search_at = at
 
-    def reset(self) -> None:
+    def reset(self, addresses: tuple[str, ...]) -> None:
         """Drop the target and the queued calls, without completing them. Keep the session."""
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
         self.opening = None
         self.rejections.clear()
         self.search(0.0)
+        # With one event loop per call, a search may have time for only one node. Start at the
+        # leader, or after a failed search one node further, so that a hung node is left behind.
+        if self.steps:
+            self.cursor = self.first_cursor + 1
+        elif self.leader in addresses:
+            self.cursor = addresses.index(self.leader)
+        self.first_cursor = self.cursor
 
     def confirm(self, link: Link, now: float) -> None:
         """Record that `link` has served a request for this group."""

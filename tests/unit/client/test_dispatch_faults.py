@@ -253,3 +253,18 @@ def test_failed_calls_do_not_accumulate_or_keep_their_errors_during_outage() -> 
     assert not any(error() for error in errors)
     route = setup.dispatcher.route(GROUP)
     assert len(route.queries) == len(route.commands) == 1
+
+
+def test_new_event_loop_starts_at_the_leader_and_then_moves_on_by_one_node() -> None:
+    setup = Setup(leader="n3:1")
+    setup.put()
+    (request,) = setup.start()
+    setup.answer(request, done(7))
+    first_dialled = []
+    for _ in range(3):
+        setup.dispatcher.reset()
+        setup.dialled.clear()
+        setup.get(timeout=0.7)
+        setup.pass_time(0.8)  # the search tries all three nodes
+        first_dialled.append(setup.dialled[0])
+    assert first_dialled == ["n3:1", "n1:1", "n2:1"]
