@@ -250,7 +250,10 @@ class Lock:
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the lock is lost, and cleared by the next acquisition."""
+        """An event that is set when the lock is lost, and cleared by the next acquisition.
+
+        The target of a `with` statement has its own event, which later blocks do not clear.
+        """
         if self._target_lost is not None and self._pinned_hold():
             return self._target_lost
         hold = self._presumed()
@@ -639,6 +642,10 @@ class Lock:
         hold = await self._acquire(timeout=self._timeout, is_block=True)
         assert hold is not None, "a blocking acquisition succeeds or raises"
         hold.guard.enter()
+        if self._state.released_blocks:
+            for outer in self._released_blocks(hold.owner):
+                if own_hold([outer], hold.owner):
+                    outer.nested = hold
         # The block may pass the result to an unrelated thread or task, such as a FastAPI route.
         pinned = copy(self)
         pinned._pinned = hold
@@ -647,9 +654,14 @@ class Lock:
         hold.contender.report_to(hold.target_lost)
         return pinned
 
+    def _released_blocks(self, caller: Owner) -> list[Hold]:
+        """Return the related blocks that can be resumed, because no later block runs in them."""
+        released = [block for block in self._related_blocks(caller) if block.is_released]
+        return [block for block in released if block.nested not in self._state.holds]
+
     def _released_block(self, caller: Owner) -> Hold | None:
         """Return the released block that `caller` owns, or whose owner awaits `caller`."""
-        released = [block for block in self._related_blocks(caller) if block.is_released]
+        released = self._released_blocks(caller)
         delegated = [block for block in released if block.owner.has_delegated_to(caller)]
         return own_hold(released, caller) or inherited_hold(delegated, caller)
 
@@ -666,7 +678,7 @@ class Lock:
 
     def _resume_block(self, hold: Hold) -> None:
         """Give `hold` to the enclosing block, if the lock was released inside that block."""
-        released = [block for block in self._related_blocks(hold.owner) if block.is_released]
+        released = self._released_blocks(hold.owner)
         if released and (block := self._released_block(hold.owner)):
             is_delegated = block.owner.has_delegated_to(hold.owner)
             self._client.holds.remove(hold)

@@ -519,3 +519,17 @@ def test_helper_releases_the_permit_of_its_target():
         await shared.release()
 
     run_client(program, partitions=1)
+
+
+def test_reentry_in_a_nested_block_does_not_resume_the_released_outer_block():
+    async def program(kv):
+        shared = kv.lock("job", reentrant=True)
+        async with shared:
+            await shared.release()
+            async with shared:
+                for step in (shared.release, shared.acquire, shared.acquire, shared.release):
+                    await step()
+            assert not await shared.locked()
+            await shared.acquire()
+
+    run_client(program, partitions=1)
