@@ -40,7 +40,6 @@ class Hold:
         is_resumed: Whether the block's owner has released the lock and called `acquire` again.
         resumed_by: The caller of the last such `acquire` that got a new token.
         is_bypassed: Whether the lock may have been acquired for the block without resuming it.
-        nested: The block that was entered after a release inside this block.
         target_lost: The `lost` event of the block's pinned copy.
         disowned_at: The value of `LockState.acquisitions` when `Lock.owned` reported the loss.
         failed_at: The value of `LockState.acquisitions` when the released block last failed to
@@ -58,7 +57,6 @@ class Hold:
     is_resumed: bool = False
     resumed_by: Owner | None = None
     is_bypassed: bool = False
-    nested: "Hold | None" = None
     target_lost: Loss | None = None
     disowned_at: int | None = None
     failed_at: int | None = None

@@ -642,10 +642,6 @@ class Lock:
         hold = await self._acquire(timeout=self._timeout, is_block=True)
         assert hold is not None, "a blocking acquisition succeeds or raises"
         hold.guard.enter()
-        if self._state.released_blocks:
-            for outer in self._released_blocks(hold.owner):
-                if own_hold([outer], hold.owner):
-                    outer.nested = hold
         # The block may pass the result to an unrelated thread or task, such as a FastAPI route.
         pinned = copy(self)
         pinned._pinned = hold
@@ -654,14 +650,9 @@ class Lock:
         hold.contender.report_to(hold.target_lost)
         return pinned
 
-    def _released_blocks(self, caller: Owner) -> list[Hold]:
-        """Return the related blocks that can be resumed, because no later block runs in them."""
-        released = [block for block in self._related_blocks(caller) if block.is_released]
-        return [block for block in released if block.nested not in self._state.holds]
-
     def _released_block(self, caller: Owner) -> Hold | None:
         """Return the released block that `caller` owns, or whose owner awaits `caller`."""
-        released = self._released_blocks(caller)
+        released = [block for block in self._related_blocks(caller) if block.is_released]
         delegated = [block for block in released if block.owner.has_delegated_to(caller)]
         return own_hold(released, caller) or inherited_hold(delegated, caller)
 
@@ -678,7 +669,7 @@ class Lock:
 
     def _resume_block(self, hold: Hold) -> None:
         """Give `hold` to the enclosing block, if the lock was released inside that block."""
-        released = self._released_blocks(hold.owner)
+        released = [block for block in self._related_blocks(hold.owner) if block.is_released]
         if released and (block := self._released_block(hold.owner)):
             is_delegated = block.owner.has_delegated_to(hold.owner)
             self._client.holds.remove(hold)
@@ -699,7 +690,8 @@ class Lock:
     async def _exit_block(self, error: BaseException | None) -> KvorumError | None:
         """Release the hold of the caller's block, and return the exception for its loss."""
         self._client.caller.connections.check_loop()
-        candidates = self._exiting(Owner.of_caller())
+        caller = Owner.of_caller()
+        candidates = self._exiting(caller)
         unreleased = [hold for hold in candidates if not hold.is_released]
         has_lost_and_valid = len({hold.contender.is_held for hold in unreleased}) > 1
         # The exit may be that of a lost block, so it must not simply release the valid hold.
@@ -712,7 +704,7 @@ class Lock:
             self._client.holds.remove(hold)
             hold = self._acquired_for(hold, error)
         if hold is None:
-            return earlier_loss if error else self._not_held()
+            return earlier_loss if error else await self._exit_released(caller)
         failure = hold.guard.exit(error) if hold.is_block else None
         hold.is_block = False  # the block has exited, so `_end` may unregister the hold
         await self._release(hold)
@@ -720,6 +712,16 @@ class Lock:
         if error is None and failure is None and (reason := hold.contender.loss()):
             return hold.guard.failure(reason)
         return failure or earlier_loss
+
+    async def _exit_released(self, caller: Owner) -> KvorumError | None:
+        """Exit a block that has no hold left, and return the exception to raise."""
+        # As in `threading.RLock`, only the number of re-entries matters, so an exit can end any.
+        hold = own_hold(self._related(caller), caller) if self._reentrant else None
+        if hold is None:
+            return self._not_held()
+        await self._release(hold)
+        reason = hold.contender.loss()
+        return hold.guard.failure(reason) if reason else None
 
     def _acquired_for(self, block: Hold, error: BaseException | None) -> Hold | None:
         """Return the hold that another thread or task has acquired for the released `block`."""

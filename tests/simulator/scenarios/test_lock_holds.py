@@ -5,6 +5,7 @@ import contextvars
 import cProfile
 import warnings
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 
 import pytest
 
@@ -521,15 +522,27 @@ def test_helper_releases_the_permit_of_its_target():
     run_client(program, partitions=1)
 
 
-def test_reentry_in_a_nested_block_does_not_resume_the_released_outer_block():
+def balanced_programs(length, count=0, blocks=0):
+    """Yield the valid `RLock` programs: "[" and "]" are a block, "a" acquires and "r" releases."""
+    if length == count == blocks == 0:
+        yield ""
+    elif min(count, blocks) >= 0 and max(count, blocks) <= length:
+        for step, counted, nested in (("[", 1, 1), ("]", -1, -1), ("a", 1, 0), ("r", -1, 0)):
+            for rest in balanced_programs(length - 1, count + counted, blocks + nested):
+                yield step + rest
+
+
+def test_reentrant_lock_counts_like_an_rlock():
     async def program(kv):
-        shared = kv.lock("job", reentrant=True)
-        async with shared:
-            await shared.release()
-            async with shared:
-                for step in (shared.release, shared.acquire, shared.acquire, shared.release):
-                    await step()
-            assert not await shared.locked()
-            await shared.acquire()
+        for steps in ["[r[raar]a]", *balanced_programs(8)]:
+            lock = kv.lock(steps, reentrant=True)
+            leave = partial(lock.__aexit__, None, None, None)
+            calls = {"[": lock.__aenter__, "]": leave, "a": lock.acquire, "r": lock.release}
+            count = 0
+            for step in steps:
+                await calls[step]()
+                count += 1 if step in "[a" else -1
+                assert lock.held == (count > 0), steps
+        assert not await kv.locks()
 
     run_client(program, partitions=1)
