@@ -33,6 +33,7 @@ class Reader:
         "feeds",
         "is_slow",
         "is_urgent",
+        "is_wait",
         "last_feed",
         "size_bytes",
         "taken",
@@ -52,6 +53,8 @@ class Reader:
         self.size_bytes = 0
         self.is_slow = False
         """Whether the feeds are paused because too many events are unread."""
+        self.is_wait = False
+        """Whether a lock or another recipe waits for this watch."""
         self.is_urgent = False
         """Whether to prefer the leader, which has each event before its followers."""
         self.error: KvorumError | None = None

@@ -15,6 +15,7 @@ available, the client tries the other nodes, because its list of replicas may be
 a monotonic time in seconds. The function `jitter` returns random numbers in [0, 1).
 """
 
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 
@@ -123,6 +124,7 @@ class WatchRegistry:
         """Record that a lock or another recipe waits for the new watch `reader`."""
         # Only frequent waits prefer the leader. The other watches stay spread over the nodes, so
         # that the failure of a leader breaks fewer connections.
+        reader.is_wait = True
         reader.is_urgent = now < self._urgent_until
         self._urgent_until = now + FREQUENT_WAIT_SECONDS
 
@@ -134,6 +136,8 @@ class WatchRegistry:
             return
         del self._readers[reader]
         self._feeds -= len(reader.feeds)
+        if reader.is_wait:
+            self._demote_silent_nodes(reader)
         self._drop(reader)
         reader.error = error
         # The application may never read the rest, so an ended watch does not count.
@@ -143,6 +147,16 @@ class WatchRegistry:
             reader.taken.clear()
             reader.size_bytes = 0
         reader.wake()
+
+    def _demote_silent_nodes(self, reader: Reader) -> None:
+        """Prefer other nodes after a wait that has ended without an event.
+
+        Its node may be cut off from the leader, which a short wait has no time to detect.
+        """
+        for feed in reader.feeds:
+            if feed.carrier is not None and not feed.received:
+                feed.carrier.rank = 1 + max(stream.rank for stream in self._streams.values())
+                self._urgent_until = math.inf  # the rank alone would not open another stream
 
     def abandon(self, error: KvorumError) -> None:
         for reader in list(self._readers):

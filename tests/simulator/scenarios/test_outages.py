@@ -184,3 +184,30 @@ def test_cli_reports_a_revocation_if_each_renewal_is_slow() -> None:
     cluster = quiet_cluster(delay_min=375 * MILLISECOND)
     with click.Context(keep_alive), cluster as setup:
         setup.enter(program).start()
+
+
+@pytest.mark.parametrize("isolated", range(3))
+def test_short_lock_waits_leave_a_node_that_is_cut_off_from_its_peers(isolated: int) -> None:
+    async def is_handed_over(kv) -> bool:
+        waiter = kv.lock("job")
+        async with kv.lock("job"):
+            waiting = asyncio.create_task(waiter.acquire(timeout=0.5))
+            await asyncio.sleep(0.05)
+        if token := await waiting:
+            await waiter.release()
+        await asyncio.sleep(1.5)
+        return bool(token)
+
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            assert await is_handed_over(kv)
+            others = [node.number for node in setup.cluster.nodes]
+            setup.cluster.network.split([others.pop(isolated)], others)
+            setup.cluster.links_changed()
+            await is_handed_over(kv)
+            assert [await is_handed_over(kv) for _ in range(4)] == 4 * [True]
+            setup.cluster.network.heal()
+            setup.cluster.links_changed()
+
+    with quiet_cluster(nodes=3, config=Config()) as setup:
+        setup.enter(program).start()
