@@ -53,6 +53,7 @@ class Route:
         "responded_at",
         "revision",
         "search_at",
+        "served_by",
         "session",
         "share",
         "steps",
@@ -75,6 +76,8 @@ class Route:
         self.target: Link | None = None
         self.leader = ""
         """The address of the last node that served a request as the leader."""
+        self.served_by = ""
+        """The address of the last node that served any request."""
         self.trusted = False
         self.probe_sent_at = 0.0
         """When a request was last sent to the target; 0 if none was sent, or if the target has
@@ -148,16 +151,17 @@ class Route:
         self.opening = None
         self.rejections.clear()
         self.search(0.0)
-        # With one event loop per call, a search may have time for only one node. Start at the
-        # leader, or after a failed search one node further, so that a hung node is left behind.
+        # With one event loop per call, a search may have time for only one node. Start at the last
+        # node that worked, or after a failed search one node further, to leave a hung node behind.
         if self.steps:
             self.cursor = self.first_cursor + 1
-        elif self.leader in addresses:
-            self.cursor = addresses.index(self.leader)
+        elif self.served_by in addresses and not self.is_spread:
+            self.cursor = addresses.index(self.served_by)
         self.first_cursor = self.cursor
 
     def confirm(self, link: Link, now: float) -> None:
         """Record that `link` has served a request for this group."""
+        self.served_by = link.address
         if self.is_spread:
             link.health.restore(now)
             if link in self.rejections:

@@ -268,3 +268,15 @@ def test_new_event_loop_starts_at_the_leader_and_then_moves_on_by_one_node() -> 
         setup.pass_time(0.8)  # the search tries all three nodes
         first_dialled.append(setup.dialled[0])
     assert first_dialled == ["n3:1", "n1:1", "n2:1"]
+
+
+def test_new_event_loop_keeps_the_node_that_served_a_stale_read() -> None:
+    setup = Setup()
+    used = set()
+    for _ in range(3):
+        setup.get(stale=True)
+        (request,) = setup.connect()
+        setup.answer(request, wire.Result(get=wire.GetResult()))
+        used.add(request.address)
+        setup.dispatcher.reset()
+    assert len(used) == 1
