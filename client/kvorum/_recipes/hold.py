@@ -10,6 +10,7 @@ them.
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import count
 from types import FrameType
 from weakref import ref
 
@@ -40,6 +41,7 @@ class Hold:
         is_resumed: Whether the block's owner has released the lock and called `acquire` again.
         resumed_by: The caller of the last such `acquire` that got a new token.
         is_bypassed: Whether the lock may have been acquired for the block without resuming it.
+        sequence: Increases with each acquisition, including one that resumes a block.
         target_lost: The `lost` event of the block's pinned copy.
         disowned_at: The value of `LockState.acquisitions` when `Lock.owned` reported the loss.
         failed_at: The value of `LockState.acquisitions` when the released block last failed to
@@ -57,6 +59,7 @@ class Hold:
     is_resumed: bool = False
     resumed_by: Owner | None = None
     is_bypassed: bool = False
+    sequence: int = field(default_factory=count().__next__)
     target_lost: Loss | None = None
     disowned_at: int | None = None
     failed_at: int | None = None
@@ -80,6 +83,7 @@ class Hold:
             acquired.owner.is_retired = False  # `may_postdate` needs its record in the context
         self.contender = acquired.contender
         self.guard = acquired.guard
+        self.sequence = acquired.sequence
         self.is_released = self.is_bypassed = False
         self.is_resumed = True
         self.lock.released_blocks.remove(self)

@@ -576,6 +576,7 @@ class Lock:
             await asyncio.sleep(0)  # `has_delegated_to` needs the block to await this task
             related = self._related(caller)
         acquired = [hold for hold in related if hold.is_from_acquire and not hold.is_disowned]
+        acquired.sort(key=lambda hold: hold.sequence)  # a release undoes the latest `acquire`
         # An owner ends its `acquire` before its block or its disowned hold. A child task must not
         # end its parent's block, unless the parent has made this call and awaits it.
         hold = own_hold(acquired, caller) or own_hold(related, caller)

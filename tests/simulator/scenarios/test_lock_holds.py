@@ -546,3 +546,19 @@ def test_reentrant_lock_counts_like_an_rlock():
         assert not await kv.locks()
 
     run_client(program, partitions=1)
+
+
+def test_release_undoes_the_latest_acquire_although_it_resumed_an_outer_block():
+    async def program(kv):
+        lock = kv.lock("job", reentrant=True)
+        async with lock:
+            await lock.release()
+            with suppress(KeyError):
+                async with lock:
+                    for step in (lock.release, lock.acquire, lock.acquire, lock.release):
+                        await step()
+                    raise KeyError
+            assert not lock.held
+            await lock.acquire()
+
+    run_client(program, partitions=1)
