@@ -15,7 +15,6 @@ available, the client tries the other nodes, because its list of replicas may be
 a monotonic time in seconds. The function `jitter` returns random numbers in [0, 1).
 """
 
-import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 
@@ -61,6 +60,8 @@ AVOID_SECONDS = 5.0
 
 If a node rejects a watch request, the client avoids the node for a random fraction of this time.
 """
+AVOID_SILENT_SECONDS = 60.0
+"""How long new watches avoid a follower on which a wait has ended without an event."""
 IDLE_STREAM_SECONDS = 30.0
 """How long an unused stream stays open for the next watch."""
 FREQUENT_WAIT_SECONDS = 1.0
@@ -154,9 +155,11 @@ class WatchRegistry:
         Its node may be cut off from the leader, which a short wait has no time to detect.
         """
         for feed in reader.feeds:
-            if feed.carrier is not None and not feed.received:
-                feed.carrier.rank = 1 + max(stream.rank for stream in self._streams.values())
-                self._urgent_until = math.inf  # the rank alone would not open another stream
+            stream = feed.carrier
+            if stream is None or feed.received:
+                continue
+            if stream.link.address != self._dispatcher.leader_of(feed.group):
+                stream.lagging_until[feed.group] = feed.received_at + AVOID_SILENT_SECONDS
 
     def abandon(self, error: KvorumError) -> None:
         for reader in list(self._readers):
