@@ -105,7 +105,7 @@ class DeferredRequest:
     """A command from a leader to another group, such as a step of a two-phase commit."""
 
     name: bytes
-    """Identifies the request. Only one with a given name is in flight at a time."""
+    """Identifies the request. All groups of a node share one retry interval for each name."""
     group: GroupId
     command: Submission
     conclude: Callable[[Result], Submission | None]

@@ -147,7 +147,7 @@ class Phases:
                 continue
             in_doubt = self._in_doubt.get(number)
             for group in phase.participants:
-                name = number + PARTICIPANT.pack(group)
+                name = b"confirm" + number + PARTICIPANT.pack(group)
                 if name in in_flight:
                     continue
                 if in_doubt is not None:

@@ -48,7 +48,7 @@ from kvorum_server.config import Config
 from kvorum_server.kv.commands.locks import LockTable, yielded
 from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.rows import PREPARED_ROW
+from kvorum_server.kv.rows import PARTICIPANT, PREPARED_ROW
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.transactions.backlog import Backlog
 from kvorum_server.kv.transactions.decisions import Decisions
@@ -513,8 +513,10 @@ class Transactions:
         for number in self._backlog.select(self._prepared):
             prepared = self._prepared[number]
             is_old = log_time - prepared.since >= patience_ms
-            if is_old and number not in self._phases and number not in in_flight:
-                yield _outcome_request(number, prepared.identity)
+            if is_old and number not in self._phases:
+                name = b"recover" + number + PARTICIPANT.pack(self._group)
+                if name not in in_flight:
+                    yield _outcome_request(name, prepared.identity)
         yield from self._phases.deferred_requests(log_time, in_flight, level, self.queue)
 
     def forgettable(self, log_time: int) -> Forget | None:

@@ -243,3 +243,19 @@ def test_no_client_may_finish_a_transaction() -> None:
     finish = wire.Submission(finish=wire.Finish(transaction=identity, committed=True))
     assert submit(cluster, OTHER, finish).error.code == wire.INVALID_REQUEST
     assert other_value(cluster) is None
+
+
+def test_participants_do_not_suppress_each_others_queries_for_an_outcome() -> None:
+    cluster = Trio(CONFIG, partitions=3)
+    cluster.elect(cluster.machines[0])
+    cluster.tick(4)
+    identity = wire.TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)
+    prepare = wire.Prepare(transaction=identity, part=wire.TransactionPart(everything=True))
+    in_flight = set()  # shared by all groups of a node
+    for group in (OTHER, OTHER + 1):
+        opened = submit(cluster, group, wire.Submission(session_open=wire.SessionOpen()))
+        command = wire.Submission(session=opened.session_open.session, sequence=1, prepare=prepare)
+        assert not submit(cluster, group, command).HasField("error")
+        machine = leader_of(cluster, group).manager.replicas[group].machine
+        (request,) = machine.deferred_requests(1 << 40, in_flight)
+        in_flight.add(request.name)
