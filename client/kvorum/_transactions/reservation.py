@@ -51,7 +51,7 @@ class Reservation:
         Return False if a request fails, the cluster does not support reservations, or the event
         loop's time reaches `deadline`.
         """
-        if not self._is_supported:
+        if not (self._is_supported and self._parts):
             return False
         *earlier, last = self._parts
         # All clients queue in ascending order of groups, so reservations cannot deadlock. Other
@@ -142,12 +142,15 @@ def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPar
     stripped = {}
     for group, part in sorted(parts.items()):
         keys = TransactionPart(everything=part.everything)
-        stripped[group] = keys
         for key in sorted(read.key for read in part.reads):
             keys.reads.add(key=key)
         for scan in part.scans:
             keys.scans.add(key=scan.key, range_end=scan.range_end)
-        written = (getattr(write, write.WhichOneof("operation") or "") for write in part.writes)
+        # Shared appends to a queue do not conflict, and a reservation would block all the others.
+        writes = [one for one in part.writes if not (part.shares_appends and one.put.sequential)]
+        written = (getattr(write, write.WhichOneof("operation") or "") for write in writes)
         for key in sorted(write.key for write in written):
             keys.writes.add().delete.key = key  # only the key matters, not the kind of write
+        if keys.ByteSize():
+            stripped[group] = keys
     return stripped

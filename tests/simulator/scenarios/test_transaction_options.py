@@ -210,3 +210,25 @@ def test_invalid_lease_is_rejected_by_the_put():
                 t.put("k", "", lease="7")
 
     run_client(program)
+
+
+def test_reservations_do_not_block_a_transaction_that_shares_only_a_queue():
+    async def program(kv):
+        async def contended(t):
+            await t.get("hot")
+            await asyncio.sleep(0.7)
+            t.put("hot", "1")
+            t.enqueue(kv.queue("mail"), "slow")
+
+        async def unrelated(t):
+            await t.get("user")
+            t.put("user", "new")
+            t.enqueue(kv.queue("mail"), "quick")
+
+        rivals = asyncio.gather(*(kv.run_transaction(contended, timeout=60) for _ in range(12)))
+        while not rivals.done():
+            await kv.run_transaction(unrelated, timeout=0.5)
+            await asyncio.sleep(0.3)
+        await rivals
+
+    run_client(program)
