@@ -418,8 +418,8 @@ class WatchRegistry:
             link = stream.link
             is_open = link.state is LinkState.READY
             return (
-                stream.lagging_until.get(group, 0.0) > now,
                 _should_avoid(link, now),
+                stream.lagging_until.get(group, 0.0) > now,
                 not self._dispatcher.directory.may_hold(group, link.address),
                 len(stream.feeds) // self._feeds_per_stream,
                 link.address != preferred,
