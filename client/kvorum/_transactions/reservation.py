@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from kvorum._core.results import VALIDATED
 from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
+from kvorum._operations import INT64_MAX
 from kvorum_proto.command_pb2 import Query, TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES
@@ -145,7 +146,9 @@ def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPar
         for key in sorted(read.key for read in part.reads):
             keys.reads.add(key=key)
         for scan in part.scans:
-            keys.scans.add(key=scan.key, range_end=scan.range_end)
+            # The fence of a lock accepts any revision. Reserving it would block new contenders.
+            if scan.revision != INT64_MAX:
+                keys.scans.add(key=scan.key, range_end=scan.range_end)
         # Shared appends to a queue do not conflict, and a reservation would block all the others.
         writes = [one for one in part.writes if not (part.shares_appends and one.put.sequential)]
         written = (getattr(write, write.WhichOneof("operation") or "") for write in writes)

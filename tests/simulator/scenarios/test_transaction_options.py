@@ -232,3 +232,24 @@ def test_reservations_do_not_block_a_transaction_that_shares_only_a_queue():
         await rivals
 
     run_client(program)
+
+
+def test_reservations_of_fenced_transactions_do_not_delay_a_free_permit():
+    async def program(kv):
+        async def contended(t):
+            await t.get("hot")
+            await asyncio.sleep(1.5)
+            t.put("hot", "1")
+
+        async def work():
+            async with semaphore.permit() as permit:
+                await kv.run_transaction(contended, timeout=60, holding=permit)
+
+        semaphore = kv.semaphore("pool", permits=50)
+        rivals = asyncio.gather(*(work() for _ in range(12)))
+        while not rivals.done():
+            async with asyncio.timeout(0.5), semaphore.permit():
+                await asyncio.sleep(0.2)
+        await rivals
+
+    run_client(program)
