@@ -575,6 +575,8 @@ class Lock:
         if any(hold.is_block and hold.owner.is_starting(caller) for hold in related):
             await asyncio.sleep(0)  # `has_delegated_to` needs the block to await this task
             related = self._related(caller)
+        # Generators in one thread or task interleave, so each prefers its own holds.
+        related = [hold for hold in related if hold.owner.shares_generator(caller)] or related
         acquired = [hold for hold in related if hold.is_from_acquire and not hold.is_disowned]
         acquired.sort(key=lambda hold: hold.sequence)  # a release undoes the latest `acquire`
         # An owner ends its `acquire` before its block or its disowned hold. A child task must not
@@ -653,7 +655,9 @@ class Lock:
 
     def _released_block(self, caller: Owner) -> Hold | None:
         """Return the released block that `caller` owns, or whose owner awaits `caller`."""
-        released = [block for block in self._related_blocks(caller) if block.is_released]
+        blocks = self._related_blocks(caller)
+        blocks = [block for block in blocks if block.owner.shares_generator(caller)] or blocks
+        released = [block for block in blocks if block.is_released]
         delegated = [block for block in released if block.owner.has_delegated_to(caller)]
         return own_hold(released, caller) or inherited_hold(delegated, caller)
 

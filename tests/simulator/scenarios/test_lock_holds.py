@@ -562,3 +562,20 @@ def test_release_undoes_the_latest_acquire_although_it_resumed_an_outer_block():
             await lock.acquire()
 
     run_client(program, partitions=1)
+
+
+def test_release_in_a_generator_ends_its_own_permit():
+    async def program(kv):
+        permit = kv.semaphore("pool", permits=2).permit()
+
+        async def pause():
+            async with permit:
+                await permit.release()
+                yield [info.token for info in await kv.locks("pool")]
+                await permit.acquire()
+
+        token = await permit.acquire()
+        assert [tokens async for tokens in pause()] == [[token]]
+        await permit.release()
+
+    run_client(program, partitions=1)
