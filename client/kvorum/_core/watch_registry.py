@@ -156,9 +156,7 @@ class WatchRegistry:
         """
         for feed in reader.feeds:
             stream = feed.carrier
-            if stream is None or feed.received:
-                continue
-            if stream.link.address != self._dispatcher.leader_of(feed.group):
+            if stream is not None and not feed.received:
                 stream.lagging_until[feed.group] = feed.received_at + AVOID_SILENT_SECONDS
 
     def abandon(self, error: KvorumError) -> None:
@@ -403,6 +401,7 @@ class WatchRegistry:
     def _choose(self, group: int, now: float, preferred: str) -> NodeFeeds | None:
         """Return the best node for a feed of `group`, or None if none is usable now."""
         self._sync_endpoints(self._dispatcher.addresses())
+        leader = self._dispatcher.leader_of(group)
 
         def is_usable(stream: NodeFeeds) -> bool:
             link = stream.link
@@ -419,7 +418,7 @@ class WatchRegistry:
             is_open = link.state is LinkState.READY
             return (
                 _should_avoid(link, now),
-                stream.lagging_until.get(group, 0.0) > now,
+                stream.lagging_until.get(group, 0.0) > now and link.address != leader,
                 not self._dispatcher.directory.may_hold(group, link.address),
                 len(stream.feeds) // self._feeds_per_stream,
                 link.address != preferred,
