@@ -186,28 +186,66 @@ def test_cli_reports_a_revocation_if_each_renewal_is_slow() -> None:
         setup.enter(program).start()
 
 
+async def is_handed_over(kv, name: str) -> bool:
+    """Return whether a waiter with a short timeout gets a lock that is released in time."""
+    waiter = kv.lock(name)
+    async with kv.lock(name):
+        waiting = asyncio.create_task(waiter.acquire(timeout=0.5))
+        await asyncio.sleep(0.05)
+    if token := await waiting:
+        await waiter.release()
+    await asyncio.sleep(1.5)
+    return bool(token)
+
+
+def isolate(cluster, node) -> None:
+    others = [other.number for other in cluster.nodes if other is not node]
+    cluster.network.split([node.number], others)
+    cluster.links_changed()
+
+
 @pytest.mark.parametrize("isolated", range(3))
 def test_short_lock_waits_leave_a_node_that_is_cut_off_from_its_peers(isolated: int) -> None:
-    async def is_handed_over(kv) -> bool:
-        waiter = kv.lock("job")
-        async with kv.lock("job"):
-            waiting = asyncio.create_task(waiter.acquire(timeout=0.5))
-            await asyncio.sleep(0.05)
-        if token := await waiting:
-            await waiter.release()
-        await asyncio.sleep(1.5)
-        return bool(token)
-
     async def program(process: Process) -> None:
         async with process.client() as kv:
-            assert await is_handed_over(kv)
-            others = [node.number for node in setup.cluster.nodes]
-            setup.cluster.network.split([others.pop(isolated)], others)
-            setup.cluster.links_changed()
-            await is_handed_over(kv)
-            assert [await is_handed_over(kv) for _ in range(4)] == 4 * [True]
+            assert await is_handed_over(kv, "job")
+            isolate(setup.cluster, setup.cluster.nodes[isolated])
+            await is_handed_over(kv, "job")
+            assert [await is_handed_over(kv, "job") for _ in range(4)] == 4 * [True]
             setup.cluster.network.heal()
             setup.cluster.links_changed()
+
+    with quiet_cluster(nodes=3, config=Config()) as setup:
+        setup.enter(program).start()
+
+
+@pytest.mark.parametrize(("fault", "balancing"), [("pause", "sticky"), ("cut", "round_robin")])
+def test_short_lock_waits_leave_a_failed_leader_after_timeouts(fault: str, balancing: str) -> None:
+    async def work(process: Process, name: str) -> list[bool]:
+        async with process.client(balancing=balancing, follower_reads=False) as kv:
+            async with kv.lock(name):
+                for _ in range(3):  # each timeout makes the client avoid a healthy node
+                    assert not await asyncio.create_task(kv.lock(name).acquire(timeout=0.2))
+                    await asyncio.sleep(1.1)
+            async with kv.watch(prefix="a"), kv.watch(prefix="b"):
+                await asyncio.sleep(8)
+                return [await is_handed_over(kv, name) for _ in range(8)]
+
+    async def program(process: Process) -> None:
+        workers = asyncio.gather(*(work(process, f"job-{number}") for number in range(8)))
+        await asyncio.sleep(5)
+        (group,) = setup.cluster.key_groups
+        leader = next(n for n in setup.cluster.nodes if n.manager.replicas[group].is_leader)
+        if fault == "pause":
+            leader.pause()
+        else:
+            isolate(setup.cluster, leader)
+        for handovers in await workers:
+            assert handovers[4:] == 4 * [True]
+        if fault == "pause":
+            leader.resume()
+        setup.cluster.network.heal()
+        setup.cluster.links_changed()
 
     with quiet_cluster(nodes=3, config=Config()) as setup:
         setup.enter(program).start()
