@@ -133,7 +133,7 @@ class Lease:
         """Stop accepting keys, and return the parts. The caller must revoke them."""
         self._is_open = False
         while self._unconfirmed:
-            self._leases.revoke(self._unconfirmed.pop(), self._id)
+            self._leases.revocations.start(self._unconfirmed.pop(), self._id, self.ttl)
         parts, self._parts = self._parts, {}
         return list(parts.values())
 
@@ -218,7 +218,7 @@ class Lease:
             )
         finally:
             if self._has_ended(lease_id):  # the lease ended while its grant was in flight
-                leases.revoke(group, lease_id)
+                leases.revocations.start(group, lease_id, self.ttl)
         if self._has_ended(lease_id):
             return
         leases.check_open()

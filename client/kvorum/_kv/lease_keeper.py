@@ -9,12 +9,13 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
-from kvorum._core.results import LEASE, LEASE_KEEP_ALIVE, LEASE_REVOKE
+from kvorum._core.results import LEASE, LEASE_KEEP_ALIVE
 from kvorum._errors import ClientClosed, KvorumError, LeaseNotFound, WrongLoop
 from kvorum._io.caller import Caller
 from kvorum._io.loop_thread import close_as_error
 from kvorum._kv.renewal import KeptAliveLease, Renewals
-from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query, Submission
+from kvorum._kv.revocations import Revocations
+from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query
 
 POLL_SECONDS = 0.1
 """The maximum timer interval. The event loop's clock stops while the machine is suspended, so the
@@ -70,8 +71,7 @@ class LeaseKeeper:
         self._timer_at = 0.0
         self._timer_loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
-        self._revoking: dict[asyncio.Future[LeaseRevokeResult], tuple[int, int]] = {}
-        """The group and the lease of each revocation in flight."""
+        self.revocations = Revocations(caller)
         caller.connections.on_new_loop = self._on_new_loop
 
     def is_renewing(self) -> bool:
@@ -153,7 +153,7 @@ class LeaseKeeper:
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
         revoking = {}
         for kept_lease in kept:
-            future = self.revoke(kept_lease.group, kept_lease.lease)
+            future = self.revocations.start(kept_lease.group, kept_lease.lease, kept_lease.ttl)
             if future is not None:
                 revoking[future] = kept_lease
         return revoking
@@ -184,20 +184,6 @@ class LeaseKeeper:
                 deleting.append(kept_lease.group)
         return deleting
 
-    def revoke(self, group: int, lease: int) -> "asyncio.Future[LeaseRevokeResult] | None":
-        """Revoke `lease` in the background, even if it is unknown whether its grant succeeded.
-
-        Return the future of the response, or None if the request cannot be sent.
-        """
-        command = Submission()
-        command.lease_revoke.lease = lease
-        route = self.caller.dispatcher.route(group)
-        future = self.caller.send_and_forget(route, command, LEASE_REVOKE)
-        if future is not None:
-            self._revoking[future] = (group, lease)
-            future.add_done_callback(self._revoking.pop)
-        return future
-
     def close(self) -> None:
         """Revoke all leases, and report them as lost to their holders."""
         self._is_closed = True
@@ -209,6 +195,7 @@ class LeaseKeeper:
             if kept_lease.before_close is not None:
                 kept_lease.before_close()
             kept_lease.loss = reason
+        self.revocations.retry()
         self.drop(kept_leases)
         for kept_lease in kept_leases:
             kept_lease.ended(reason)
@@ -227,9 +214,7 @@ class LeaseKeeper:
         self._renewals.failed(renewing, self.now())
         self._set_timer()
         # `asyncio.run` cancels the remaining waiters, but does not wait for their revocations.
-        revoking, self._revoking = self._revoking, {}
-        for group, lease in revoking.values():
-            self.revoke(group, lease)
+        self.revocations.resume()
 
     def _set_timer(self) -> None:
         """Set the shared timer for the next renewal or expiry check. Firing early is harmless."""

@@ -233,8 +233,7 @@ async def send_grant(
     except BaseException as error:
         if undo is not None:
             undo()
-        # If the revocation fails too, the lease expires after its TTL.
-        leases.revoke(group, lease)
+        leases.revocations.start(group, lease, ttl_ms / 1000)
         if isinstance(error, UnknownOutcome):
             raise Unavailable(
                 "could not register this client with the lock, queue or other coordination "

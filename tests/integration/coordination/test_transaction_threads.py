@@ -11,7 +11,8 @@ import pytest
 
 from kvorum import Client, ClientClosed, InvalidRequest, UnknownOutcome
 from kvorum._io.transaction_ids import new_identity
-from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
+from kvorum._kv.lease_keeper import wait_for_key_deletion
+from kvorum._kv.revocations import Revocations
 from kvorum._transactions.appends import until_appended
 from kvorum._transactions.round import send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
@@ -79,7 +80,7 @@ def test_close_during_the_wait_for_revoked_keys_raises_no_error(cluster):
         identity = await new_identity(caller, group, loop.time() + 30)
         # This locks the key until the node aborts the transaction after `transaction_patience_ms`.
         await send_round(caller, ThreePhaseCoordinator(identity, parts).messages(), 60)
-        await LeaseKeeper(caller).revoke(group, lease)
+        await Revocations(caller).start(group, lease, ttl=10)
         loop.call_later(0.2, kv.close)
         await wait_for_key_deletion(caller, lease, [group], 60)
 

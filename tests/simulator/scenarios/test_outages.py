@@ -249,3 +249,24 @@ def test_short_lock_waits_leave_a_failed_leader_after_timeouts(fault: str, balan
 
     with quiet_cluster(nodes=3, config=Config()) as setup:
         setup.enter(program).start()
+
+
+@pytest.mark.parametrize("count", [1, 250])
+def test_locks_released_during_an_outage_are_free_after_it(count: int) -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=1) as kv:
+            locks = [kv.lock(f"job-{number}", ttl=600) for number in range(count)]
+            await asyncio.gather(*(lock.acquire() for lock in locks))
+            waiter = asyncio.create_task(kv.lock("job-0", ttl=600).acquire())
+            await asyncio.sleep(1)
+            node.crash(power_loss=False)
+            waiter.cancel()
+            await asyncio.gather(*(lock.release() for lock in locks))
+            await asyncio.sleep(5)
+            node.start()
+            await asyncio.sleep(5)
+            assert not any(await asyncio.gather(*(lock.locked() for lock in locks)))
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
