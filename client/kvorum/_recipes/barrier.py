@@ -117,13 +117,13 @@ class Barrier:
         """
         problem = f"the barrier {self._name!r} stayed closed"
         async with (
-            wait_timeout(timeout, DeadlineExceeded, problem) as begin,
+            wait_timeout(timeout, DeadlineExceeded, problem) as timer,
             aclosing(mirrored(self._client, self._key)) as states,
         ):
             async for keys in states:
                 if not keys:
                     return
-                begin()
+                timer.begin()
 
 
 class DoubleBarrier:
@@ -186,9 +186,9 @@ class DoubleBarrier:
     async def __aenter__(self) -> Self:
         message = f"the barrier {self._name!r} was still missing parties"
         with self._reentry:
-            async with wait_timeout(self._timeout, DeadlineExceeded, message) as begin:
+            async with wait_timeout(self._timeout, DeadlineExceeded, message) as timer:
                 while self._contender is None:
-                    await self._enter(begin)
+                    await self._enter(timer.begin)
         self._guard.enter()
         return self
 
@@ -259,13 +259,13 @@ class DoubleBarrier:
         async with (
             wait_timeout(
                 self._timeout, DeadlineExceeded, f"other parties stayed in {self._name!r}"
-            ) as begin,
+            ) as timer,
             aclosing(mirrored(self._client, self._prefix)) as states,
         ):
             async for state in states:
                 if self._round not in state.values():
                     return
-                begin()
+                timer.begin()
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:

@@ -39,6 +39,7 @@ import sys
 import warnings
 from collections.abc import Callable
 from copy import copy
+from functools import partial
 from itertools import chain
 from types import TracebackType
 from typing import Self
@@ -65,7 +66,7 @@ from kvorum._recipes.contender import PAUSE_SECONDS, Contender
 from kvorum._recipes.hold import Hold, LockState, inherited_hold, own_hold
 from kvorum._recipes.lock_decorator import F, decorate_async, decorate_blocking
 from kvorum._recipes.wait_queue import WaitQueue
-from kvorum._recipes.wait_timeout import Begin, wait_timeout
+from kvorum._recipes.wait_timeout import Begin, WaitTimer, wait_timeout
 from kvorum._types import Bytes, Duration, Participant
 
 
@@ -476,13 +477,14 @@ class Lock:
         relies_on_held = not is_block and state.is_seen_free()
         self._client.waiting.add(waiting)
         try:
-            async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as begin:
+            async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as timer:
+                join = partial(self._join, timer=timer)
                 while True:
                     if not is_block and self._would_be_hidden(blocking=True):
-                        begin()
+                        timer.begin()
                         await self._wait_for_release()
                         relies_on_held = True
-                    contender = await state.admission.run(self._join, begin, state.is_holding)
+                    contender = await state.admission.run(join, timer.begin, state.is_holding)
                     if not (contender and relies_on_held and self._would_be_hidden(blocking=False)):
                         return contender
                     # Another caller of this object has acquired and lost the lock during the wait.
@@ -491,6 +493,8 @@ class Lock:
                     for hold in state.releasable():
                         if not hold.contender.is_held:
                             hold.record_seen_loss()
+                    if timer.has_expired():  # the lock was acquired at the timeout
+                        raise TimeoutError
         finally:
             self._client.waiting.discard(waiting)
 
@@ -521,11 +525,11 @@ class Lock:
                 )
                 return
 
-    async def _join(self, begin: Begin | None) -> Contender | None:
+    async def _join(self, begin: Begin | None, timer: WaitTimer | None = None) -> Contender | None:
         label = self._label
         if label is None:
             label = self._client.caller.environment.process().encode(errors="replace")
-        return await self._queue.first(ttl_ms=self._ttl_ms, value=label, begin=begin)
+        return await self._queue.first(ttl_ms=self._ttl_ms, value=label, begin=begin, timer=timer)
 
     def _guard_for(self, contender: Contender, caller: Owner) -> LossGuard:
         """Return the outer hold's guard for a re-entry, or set up a guard for a new acquisition."""

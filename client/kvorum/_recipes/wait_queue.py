@@ -24,19 +24,21 @@ from contextlib import suppress
 from math import inf
 from operator import attrgetter
 
-from kvorum._core.results import RANGE
+from kvorum._core.results import RANGE, TXN
 from kvorum._errors import KvorumError, LimitExceeded
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
 from kvorum._recipes.mirror import read_state, until_deleted, until_handover
-from kvorum._recipes.wait_timeout import Begin
+from kvorum._recipes.wait_timeout import Begin, WaitTimer
 from kvorum._types import Duration, Participant, ScanResult
-from kvorum_proto.command_pb2 import Query, Range, RangeResult
+from kvorum_proto.command_pb2 import CommandBatch, Query, Range, RangeResult
 
 RECENT_SECONDS = 2.0
 """How long a lock is assumed to stay held after a non-blocking acquisition has failed."""
 FAILED_TRIES_MAX = 1024
+LAST_CHECK_SECONDS = 0.25
+"""How long the check at the end of a wait may delay the timeout."""
 
 
 class WaitQueue:
@@ -69,15 +71,21 @@ class WaitQueue:
         self._watched_max = 2 * capacity - 1
 
     async def first(
-        self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
+        self,
+        *,
+        ttl_ms: int,
+        value: bytes = b"",
+        begin: Begin | None = None,
+        timer: WaitTimer | None = None,
     ) -> Contender | None:
         """Join the queue, and return the contender once it holds the lock or a permit.
 
         Call `begin` before waiting. If `begin` is None, return None instead of waiting. A waiter
         that loses its lease rejoins at the end. After a failure, the contender's lease is revoked.
+        If `timer` cancels the wait, the contender still gets the lock if its turn has come.
         """
         if begin is not None:
-            return await self._join(ttl_ms, value, begin)
+            return await self._join(ttl_ms, value, begin, timer)
         # A read is cheaper than a failed write, but adds a round trip if the lock is free. The
         # client therefore reads first only if its previous attempt has failed recently.
         failed = self._client.failed_tries
@@ -85,7 +93,7 @@ class WaitQueue:
         is_probably_held = now - failed.get(self.prefix, -inf) < RECENT_SECONDS
         if not (is_probably_held and await self.is_full(None)):
             with suppress(NotEmpty):
-                if contender := await self._join(ttl_ms, value, None):
+                if contender := await self._join(ttl_ms, value, begin=None, timer=None):
                     failed.pop(self.prefix, None)
                     return contender
         if len(failed) >= FAILED_TRIES_MAX:
@@ -93,7 +101,9 @@ class WaitQueue:
         failed[self.prefix] = now
         return None
 
-    async def _join(self, ttl_ms: int, value: bytes, begin: Begin | None) -> Contender | None:
+    async def _join(
+        self, ttl_ms: int, value: bytes, begin: Begin | None, timer: WaitTimer | None
+    ) -> Contender | None:
         leases = self._client.leases
         # A caller that will not wait joins only an empty queue, and then has no keys ahead to read.
         # That condition cannot express a free permit, so a semaphore's caller joins and leaves.
@@ -110,13 +120,53 @@ class WaitQueue:
                         await contender.leave()
                         return None
                     begin()
-                await self._advance(contender, ahead)
+                try:
+                    await self._advance(contender, ahead)
+                except asyncio.CancelledError:
+                    if timer and timer.has_expired() and await self._stay_if_first(contender):
+                        return contender
+                    raise
             except BaseException:
                 contender.abandon()
                 raise
             if contender.is_held:
                 contender.hands_over = self._hands_over and bool(ahead)
                 return contender
+
+    async def _stay_if_first(self, contender: Contender) -> bool:
+        """Return True if the turn of `contender` has come, and otherwise delete its key.
+
+        When many waiters time out in quick succession, each reaches the head of the queue too late
+        to notice, and none would ever get the lock. The check and the deletion are one txn, so that
+        the next waiter's check sees the deletion.
+        """
+        token = contender.key[len(self.prefix) :]
+        batch = CommandBatch()
+        txn = batch.submissions.add().txn
+        txn.compares.add(key=contender.key, create_revision=contender.token)
+        txn.failure.add().delete.key = contender.key
+        caller = self._client.caller
+        with suppress(KvorumError), caller.countdown(LAST_CHECK_SECONDS) as countdown:
+            for prefix in self._behind:
+                start, end = await self._after_other_holders(prefix), prefix + token
+                if start < end:
+                    txn.compares.add(key=start, range_end=end, create_revision=0)
+            result = await caller.command_on(contender.key, batch, TXN, countdown.remaining)
+            return result.succeeded and contender.is_held
+        return False
+
+    async def _after_other_holders(self, prefix: bytes) -> bytes:
+        """Return a key that at most `capacity - 1` of the current entries precede.
+
+        A compare cannot count keys, but it can require that no further entry is ahead.
+        """
+        if self._capacity == 1:
+            return prefix
+        read = Range(
+            key=prefix, range_end=prefix_end(prefix), limit=self._capacity - 1, keys_only=True
+        )
+        (page,) = await self._read([Query(range=read)], LAST_CHECK_SECONDS)
+        return page.items[-1].key + b"\x00" if page.items else prefix
 
     def _newest(self, limit: int) -> list[Range]:
         return [_nearest(prefix, prefix_end(prefix), limit) for prefix in self._behind]

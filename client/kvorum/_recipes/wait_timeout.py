@@ -16,11 +16,31 @@ Begin = Callable[[], None]
 """Starts the timer of `wait_timeout`. Only the first call has an effect."""
 
 
+class WaitTimer:
+    def __init__(self, limit: asyncio.Timeout, seconds: float | None) -> None:
+        self._limit = limit
+        self._seconds = seconds
+        self._earlier_cancellations = _cancellations()
+
+    def begin(self) -> None:
+        if self._seconds is not None and self._limit.when() is None:
+            self._limit.reschedule(asyncio.get_running_loop().time() + self._seconds)
+
+    def has_expired(self) -> bool:
+        """Return whether this timer, and nothing else, has cancelled the current task."""
+        return self._limit.expired() and _cancellations() <= self._earlier_cancellations + 1
+
+
+def _cancellations() -> int:
+    task = asyncio.current_task()
+    return task.cancelling() if task else 0
+
+
 @asynccontextmanager
 async def wait_timeout(
     timeout: Duration | None, error: type[KvorumError], message: str
-) -> AsyncIterator[Begin]:
-    """Yield a `Begin` for the block to call before waiting.
+) -> AsyncIterator[WaitTimer]:
+    """Yield a timer, whose `begin` the block calls before waiting.
 
     After `timeout`, cancel the block and raise `error`. `message` is the reason in the error's
     text, such as "the barrier 'start' stayed closed".
@@ -28,12 +48,7 @@ async def wait_timeout(
     seconds = None if timeout is None else as_timeout(timeout)
     try:
         async with asyncio.timeout(None) as limit:
-
-            def begin() -> None:
-                if seconds is not None and limit.when() is None:
-                    limit.reschedule(asyncio.get_running_loop().time() + seconds)
-
-            yield begin
+            yield WaitTimer(limit, seconds)
     except TimeoutError:
         if seconds is None or not limit.expired():
             raise

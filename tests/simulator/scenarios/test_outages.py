@@ -192,10 +192,12 @@ async def is_handed_over(kv, name: str) -> bool:
     async with kv.lock(name):
         waiting = asyncio.create_task(waiter.acquire(timeout=0.5))
         await asyncio.sleep(0.05)
+    # At its timeout, the waiter would get the lock even without a working watch.
+    is_prompt, _ = await asyncio.wait([waiting], timeout=0.4)
     if token := await waiting:
         await waiter.release()
     await asyncio.sleep(1.5)
-    return bool(token)
+    return bool(token and is_prompt)
 
 
 def isolate(cluster, node) -> None:

@@ -1,0 +1,65 @@
+"""Tests of many waiters whose timeouts are shorter than the wait queue, in simulated time."""
+
+import asyncio
+
+import pytest
+
+from tests.simulator.clients.process import Process
+from tests.simulator.scenarios.process_cluster import quiet_cluster
+from tests.simulator.world.scheduler import MILLISECOND
+
+LOCKS = {
+    "lock": lambda kv: kv.lock("job"),
+    "permit": lambda kv: kv.semaphore("job", permits=2).permit(),
+}
+
+
+@pytest.mark.parametrize("timeout", [0, 0.03])
+@pytest.mark.parametrize("kind", LOCKS)
+def test_waiters_that_time_out_in_succession_do_not_keep_a_lock_idle(kind, timeout) -> None:
+    holders = []
+    tokens = []
+
+    async def request(kv, delay: float) -> None:
+        await asyncio.sleep(delay)
+        lock = LOCKS[kind](kv)
+        if token := await lock.acquire(timeout=timeout):
+            tokens.append(token)
+            holders.append(token)
+            await asyncio.sleep(0.05)
+            assert holders == [token]
+            holders.clear()
+            await lock.release()
+
+    async def program(process: Process) -> None:
+        async with process.client() as kv, LOCKS["permit"](kv):  # one permit remains
+            await asyncio.gather(*(request(kv, 0.003 * number) for number in range(300)))
+            await asyncio.sleep(1)
+            assert not await LOCKS[kind](kv).locked()
+
+    with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
+        setup.enter(program).start()
+    assert len(tokens) >= 6, "a hold and its round trips take less than 0.15 s"
+    assert tokens == sorted(tokens)
+
+
+def test_waiter_that_is_cancelled_around_its_timeout_does_not_keep_the_lock() -> None:
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            for milliseconds in range(30):
+                lock = kv.lock("job")
+                async with kv.lock("job"):
+                    waiting = asyncio.create_task(lock.acquire(timeout=0.05))
+                    await asyncio.sleep(0.055)
+                await asyncio.sleep(milliseconds / 1000)
+                if waiting.cancel():
+                    with pytest.raises(asyncio.CancelledError):
+                        await waiting
+                else:
+                    assert waiting.result()
+                    await lock.release()
+                await asyncio.sleep(0.1)
+                assert not await lock.locked()
+
+    with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
+        setup.enter(program).start()
