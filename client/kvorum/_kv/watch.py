@@ -264,6 +264,13 @@ class Watch:
         self._connections.check_process()
         return None if self._reader is None else self._reader.read()
 
+    def _has_buffered(self, revision: int) -> bool:
+        """Return whether the next event to fetch has arrived and is of `revision`."""
+        if self._reader is None or not self._reader.events:
+            return False
+        _feed, event, _size = self._reader.events[0]
+        return event.revision == revision
+
     async def _take(self, count: int) -> bool:
         """Wait to fetch up to `count` events for `_read`. Return False if the watch is closed, and
         raise its error if it has failed.

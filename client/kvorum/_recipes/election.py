@@ -149,6 +149,8 @@ class Election:
         is_first = True
         async with aclosing(mirrored(self._client, self._prefix)) as states:
             async for contenders in states:
+                if contenders.is_partial:  # the next candidate may have expired with the leader
+                    continue
                 leader = _leader(contenders)
                 if is_first or leader != shown:
                     yield leader

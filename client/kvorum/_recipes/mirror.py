@@ -20,6 +20,8 @@ class Mirror(dict[bytes, bytes]):
     """The keys and values of a range at `revision`."""
 
     revision = 0
+    is_partial = False
+    """Whether more changes of `revision` have arrived, so that the cluster never had this state."""
 
 
 async def read_state(
@@ -92,6 +94,7 @@ async def mirrored(
                     else:
                         mirror[event.key] = event.value
                     mirror.revision = event.revision
+                    mirror.is_partial = watch._has_buffered(event.revision)
                     yield mirror
         mirror = await _reread(client, prefix, limit, ignores_locks)
 

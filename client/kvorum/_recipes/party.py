@@ -185,7 +185,8 @@ class Party:
         """
         async with aclosing(mirrored(self._client, self._prefix)) as states:
             async for state in states:
-                yield _members(state)
+                if not state.is_partial:
+                    yield _members(state)
 
 
 def _members(state: Mirror) -> tuple[Participant, ...]:

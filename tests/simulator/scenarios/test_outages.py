@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 import click
 import pytest
@@ -272,3 +272,31 @@ def test_locks_released_during_an_outage_are_free_after_it(count: int) -> None:
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+def test_observers_see_leases_that_expire_together_as_one_change() -> None:
+    async def candidates(process: Process) -> None:
+        async def run(name: str) -> None:
+            async with kv.party("all", ttl=2).join(name), kv.election("e", ttl=2).campaign(name):
+                await asyncio.sleep(60)
+
+        async with process.client() as kv:
+            await asyncio.gather(*map(run, "abc"))
+
+    async def observer(process: Process) -> None:
+        async with process.client() as kv:
+            await asyncio.sleep(3)
+            async with (
+                aclosing(kv.election("e").observe()) as leaders,
+                aclosing(kv.party("all").observe()) as members,
+            ):
+                assert (await anext(leaders)).value == b"a"
+                assert len(await anext(members)) == 3
+                doomed.kill()
+                assert await anext(leaders) is None
+                assert await anext(members) == ()
+
+    with quiet_cluster() as setup:
+        doomed = setup.enter(candidates)
+        doomed.start()
+        setup.enter(observer).start()
