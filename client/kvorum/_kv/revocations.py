@@ -52,6 +52,7 @@ class Revocations:
         interrupted, self._in_flight = self._in_flight, {}
         for revocation in interrupted.values():
             self._send(revocation)
+        self.retry()  # this loop may also end before the timer fires
         self._set_timer()
 
     def retry(self) -> None:
