@@ -18,7 +18,7 @@ from kvorum._operations import DECIMAL, INT64_MAX, INT64_MIN, DeleteRange, Put, 
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Optimistic
-from kvorum._recipes.wait_queue import WaitQueue
+from kvorum._recipes.wait_queue import LAST_CHECK_SECONDS, WaitQueue
 from kvorum._types import Bytes, Duration, MaybeNone
 from kvorum_proto.wire.bounds import out_of_bounds
 
@@ -111,7 +111,8 @@ class Counter:
         deadline = loop.time() + timeout
         await self._lock._acquire(timeout=timeout)
         try:
-            remaining = max(deadline - loop.time(), 0.0)
+            # Under overload, each holder gets the lock at its deadline, and must still succeed.
+            remaining = max(deadline - loop.time(), min(timeout, LAST_CHECK_SECONDS))
             return await self._update(by, remaining)
         finally:
             await self._lock.release()

@@ -1,9 +1,11 @@
 """Tests of many waiters whose timeouts are shorter than the wait queue, in simulated time."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
+from kvorum import Locked
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.world.scheduler import MILLISECOND
@@ -60,6 +62,23 @@ def test_waiter_that_is_cancelled_around_its_timeout_does_not_keep_the_lock() ->
                     await lock.release()
                 await asyncio.sleep(0.1)
                 assert not await lock.locked()
+
+    with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
+        setup.enter(program).start()
+
+
+def test_overloaded_pessimistic_counter_keeps_counting() -> None:
+    async def add(kv, delay: float) -> int:
+        await asyncio.sleep(delay)
+        with suppress(Locked):
+            await kv.counter("hits", mode="pessimistic").add(timeout=0.1)
+            return 1
+        return 0
+
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            added = await asyncio.gather(*(add(kv, 0.003 * number) for number in range(300)))
+            assert int((await kv.get("hits")).value) == sum(added) >= 6
 
     with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
         setup.enter(program).start()
