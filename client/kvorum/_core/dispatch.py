@@ -305,7 +305,7 @@ class Dispatcher:
             if not numbers:
                 self._keep_waiting(link, replies.group, now)
             to_resend: list[Request] = []
-            served: dict[Route, None] = {}
+            served: dict[Route, Request] = {}
             for number, result in zip(numbers, results, strict=True):
                 call = in_flight.pop(number, None)
                 if call is None:
@@ -316,7 +316,7 @@ class Dispatcher:
                 arm = result.WhichOneof("result")
                 if arm == call.arm:
                     if call.route not in served:
-                        served[call.route] = None
+                        served[call.route] = call
                         # Set these fields first. In a node's embedded client, `set_result` resumes
                         # the caller immediately, and the caller reads them.
                         call.route.term, call.route.revision = replies.term, replies.revision
@@ -342,12 +342,12 @@ class Dispatcher:
                 link.round_trip = min(link.round_trip, now - call.sent_at)
             if to_resend:
                 requeue(to_resend)
-            for route in served:
+            for route, first in served.items():
                 route.confirm(link, now)
                 if route.leader != link.address and route.target is link and not route.any_replica:
                     route.leader = link.address
                     self._log.info("the leader of group %d is %s", route.group, link.address)
-                route.record_log_time(link, replies.log_time, now)
+                route.record_log_time(link, replies.log_time, first.sent_at, now)
                 if route.opening is not None and route.opening.promise.done():
                     self._session_opened(route)
 

@@ -44,6 +44,7 @@ class Route:
         "is_spread",
         "leader",
         "log_time",
+        "log_time_delay",
         "log_time_received_at",
         "opening",
         "probe_sent_at",
@@ -98,6 +99,8 @@ class Route:
         self.term = self.revision = self.commit = 0
         """The term, revision and commit index in the group's latest response, for the etcd API."""
         self.log_time = 0
+        self.log_time_delay = 0.0
+        """How much longer than usual the response that reported `log_time` took."""
         self.log_time_received_at = NEVER
         self.is_spread = False
         """Whether the reads are load balanced across the replicas."""
@@ -177,9 +180,10 @@ class Route:
             self.responded_at = now
             self.steps = 0
 
-    def record_log_time(self, link: Link, log_time: int, now: float) -> None:
+    def record_log_time(self, link: Link, log_time: int, sent_at: float, now: float) -> None:
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now
+            self.log_time_delay = now - sent_at - link.round_trip
 
     def log_time_at(self, now: float) -> int | None:
         """Estimate the leader's log time at `now`, or return None without a recent report from the

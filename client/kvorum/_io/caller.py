@@ -13,7 +13,7 @@ from kvorum._core.balancing import Balancing
 from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.dispatch import Dispatcher
 from kvorum._core.results import REVISION, VALIDATED, Decoder
-from kvorum._core.route import Route
+from kvorum._core.route import LOG_TIME_SECONDS, Route
 from kvorum._core.routing import RoutingTable
 from kvorum._core.subscriptions import Reader
 from kvorum._core.watch_registry import FEEDS_PER_STREAM
@@ -158,11 +158,15 @@ class Caller:
         """Estimate the current log time of `group`, querying its leader if necessary."""
         route = self.dispatcher.route(group)
         loop = self.connections.pump().loop
-        while (log_time := route.log_time_at(loop.time())) is None:
+        # A late response may have waited in the socket while the event loop was stopped. A deadline
+        # that is derived from its log time could then be in the past.
+        is_outdated = route.log_time_delay > min(self.seconds(timeout), LOG_TIME_SECONDS) / 4
+        while is_outdated or (log_time := route.log_time_at(loop.time())) is None:
             query = Query()
             # An empty validation does nothing, but its response reports the log time.
             query.validate.SetInParent()
             await self.query(route, query, VALIDATED, timeout)
+            is_outdated = False
         return log_time
 
     def route(self, table: RoutingTable, key: bytes, *, stale: bool = False) -> Route:

@@ -300,3 +300,22 @@ def test_observers_see_leases_that_expire_together_as_one_change() -> None:
         doomed = setup.enter(candidates)
         doomed.start()
         setup.enter(observer).start()
+
+
+@pytest.mark.parametrize("protocol", ["2pc", "3pc"])
+def test_transaction_commits_after_a_response_has_waited_in_the_socket(protocol: str) -> None:
+    async def program(process: Process) -> None:
+        async with process.client(timeout=1) as kv:
+            await kv.put_many(dict.fromkeys("abcdef", "0"))
+            writing = asyncio.create_task(kv.put_many(dict.fromkeys("abcdef", "1"), timeout=10))
+            await asyncio.sleep(0.001)
+            setup.cluster.scheduler.after(2 * SECOND, process.resume)
+            process.pause()
+            await writing
+            async with kv.transaction(protocol=protocol) as transaction:
+                for key in "abcdef":
+                    transaction.increment(key)
+            assert (await kv.get("a")).value == b"2"
+
+    with quiet_cluster(partitions=3, delay_min=5 * MILLISECOND) as setup:
+        setup.enter(program).start()
