@@ -31,6 +31,8 @@ class UpdateTurn:
         self.started = 0
         """The number of updates so far. A clock can be too coarse to order updates and requests."""
         self.since = 0
+        self.seconds = 0.0
+        """How long the previous update held `lock`."""
 
 
 class RecipeClient(KeyValue):

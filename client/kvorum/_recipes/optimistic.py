@@ -92,7 +92,8 @@ class Optimistic:
             assert item.value == b"anonymous"
         """
         budget = CommitBudget(self._client.caller.seconds(timeout))
-        turn = self._client.turns.setdefault((asyncio.get_running_loop(), self._key), UpdateTurn())
+        loop = asyncio.get_running_loop()
+        turn = self._client.turns.setdefault((loop, self._key), UpdateTurn())
         turn.started += 1
         number = turn.started
         owner = current_owner()
@@ -104,12 +105,19 @@ class Optimistic:
         try:
             async with asyncio.timeout_at(budget.deadline):
                 await turn.lock.acquire()
+                # Under overload, every update would start too late and only delay the next one. An
+                # update that is short of time therefore lets the later ones go first.
+                if budget.deadline - loop.time() < 2 * turn.seconds:
+                    turn.lock.release()
+                    await turn.lock.acquire()
         except TimeoutError:
             raise self._deadline_error() from None
         turn.owner = owner
+        started_at = loop.time()
         try:
             return await self._update(turn, function, number, budget)
         finally:
+            turn.seconds = loop.time() - started_at
             turn.owner = None
             turn.lock.release()
 

@@ -5,6 +5,7 @@ transaction's keys (see `reservation`).
 """
 
 import asyncio
+import math
 from collections.abc import Mapping
 
 from kvorum._errors import KvorumError, Locked
@@ -52,6 +53,8 @@ class Retries:
         self._started_at = asyncio.get_running_loop().time()
         self._reservation: Reservation | None = None
         self._hold_seconds = 0.0
+        self._work_seconds = math.inf
+        """The shortest time that an attempt has taken before its commit."""
 
     @property
     def ticket(self) -> bytes:
@@ -62,6 +65,11 @@ class Retries:
         """Whether the transaction reserves its keys after at most `RANDOM_RETRIES` retries."""
         is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
+
+    def record_rejection(self, sent_at: float) -> None:
+        """Record that the commit which began at the event loop time `sent_at` has failed."""
+        self.budget.record_failure(asyncio.get_running_loop().time() - sent_at)
+        self._work_seconds = min(self._work_seconds, sent_at - self._started_at)
 
     async def wait(self, parts: Mapping[int, TransactionPart], error: KvorumError) -> bool:
         """Wait for a random delay or a reservation. Return whether there is time for a retry.
@@ -97,7 +105,17 @@ class Retries:
             self._mismatches = 0
         assert self._reservation is not None
         self._hold_seconds = hold_seconds_for(2 * elapsed)  # the next attempt may be slower
-        return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
+        return await self._reservation.acquire(self._hold_seconds, self._last_useful_turn())
+
+    def _last_useful_turn(self) -> float:
+        """Return the event loop time at which to stop waiting for a reservation.
+
+        An attempt that starts later would miss its deadline and make the next one in the queue late
+        too, so that no transaction would ever commit.
+        """
+        latest = self.budget.last_start - self._work_seconds
+        spare = max(0.0, latest - asyncio.get_running_loop().time())
+        return latest - min(self._work_seconds, spare) / 2  # the next attempt may be slower
 
     def _can_reuse_reservation(self, parts: Mapping[int, TransactionPart]) -> bool:
         if self._reservation is None:

@@ -752,7 +752,7 @@ class Transaction:
                     return await self._commit(parts, retries)
                 return await self._validate(parts, budget.deadline)
             except RETRIED as error:
-                budget.record_failure(loop.time() - started_at)
+                retries.record_rejection(started_at)
                 await self._check_fences()  # a node reports a lost hold as a conflict
                 # After `Locked`, the transaction that has locked the keys is probably about to
                 # change those that were read. Retrying only the commit is then futile, so let

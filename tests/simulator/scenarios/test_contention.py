@@ -5,6 +5,7 @@ older *feature level*, the version of the commands that a cluster has enabled.
 """
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -205,3 +206,38 @@ def test_transactions_that_write_a_key_named_after_a_counter_all_commit():
             assert await kv.count(prefix="order/") == 48
 
     run_processes(program, **LAN, partitions=4, delay_min=5000)
+
+
+@pytest.mark.parametrize("method", ["run_transaction", "update"])
+@pytest.mark.parametrize(
+    ("workers", "seconds"), [(12, 1.0), pytest.param(30, 0.25, marks=pytest.mark.rotated)]
+)
+def test_overloaded_key_keeps_half_of_its_throughput(method, workers, seconds):
+    commits = []
+
+    async def transact(t):
+        await add_one(t)
+        await asyncio.sleep(seconds)
+
+    async def change(value):
+        await asyncio.sleep(seconds)
+        return str(int(value or 0) + 1)
+
+    async def program(process):
+        async def work(delay):
+            await asyncio.sleep(delay)
+            while process.loop.time() - start < 25:
+                with suppress(Conflict, DeadlineExceeded, Locked):
+                    if method == "update":
+                        await kv.update("hot", change)
+                    else:
+                        await kv.run_transaction(transact)
+                    commits.append(process.loop.time() - start)
+
+        async with process.client(timeout=5) as kv:
+            start = process.loop.time()
+            await asyncio.gather(*(work(5 * number / workers) for number in range(workers)))
+            assert int((await kv.get("hot")).value) == len(commits)
+
+    run_processes(program, config=Config(), encode_frames=0.0)
+    assert sum(15 < at < 25 for at in commits) >= 10 / seconds / 2
