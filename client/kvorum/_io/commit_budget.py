@@ -1,6 +1,7 @@
 """Decide whether a transaction has enough time before its deadline to retry its commit."""
 
 import asyncio
+import math
 
 COMMIT_SHARE_MIN, COMMIT_SHARE_MAX = 0.05, 0.25
 """The bounds of the time that is reserved for a retried commit, as fractions of the timeout."""
@@ -20,7 +21,7 @@ class CommitBudget:
     @property
     def last_start(self) -> float:
         """The latest event loop time at which a commit can be expected to finish in time."""
-        if self._commit_seconds is None:
+        if self._commit_seconds is None or self.deadline == math.inf:
             return self.deadline
         # Leave time for the whole commit: one that is cut off by the deadline ends in
         # `UnknownOutcome`, which is worse than reporting that the previous attempt was rejected.

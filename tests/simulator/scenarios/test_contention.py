@@ -241,3 +241,25 @@ def test_overloaded_key_keeps_half_of_its_throughput(method, workers, seconds):
 
     run_processes(program, config=Config(), encode_frames=0.0)
     assert sum(15 < at < 25 for at in commits) >= 10 / seconds / 2
+
+
+@pytest.mark.parametrize("timeout", [1e6, float("inf")])
+def test_transaction_with_a_huge_timeout_commits_despite_a_steady_writer(timeout):
+    async def add_slowly(t):
+        await add_one(t)
+        await asyncio.sleep(0.1)
+
+    async def program(process):
+        async with process.client() as kv:
+            adding = asyncio.create_task(
+                kv.run_transaction(add_slowly, attempts_max=6, timeout=timeout)
+            )
+            increments = 0
+            while not adding.done():
+                await kv.increment("hot")
+                increments += 1
+                await asyncio.sleep(0.02)
+            await adding
+            assert int((await kv.get("hot")).value) == increments + 1
+
+    run_processes(program, config=Config())
