@@ -150,9 +150,10 @@ class LeaseKeeper:
         self, kept_leases: Iterable[KeptAliveLease]
     ) -> "dict[asyncio.Future[LeaseRevokeResult], KeptAliveLease]":
         """Stop renewing `kept_leases` and revoke them. Map each pending response to its lease."""
-        kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
+        # An overdue lease may still exist, because leases do not expire during an outage.
+        existing = [one for one in kept_leases if self._renewals.drop(one) or one.is_overdue]
         revoking = {}
-        for kept_lease in kept:
+        for kept_lease in existing:
             future = self.revocations.start(kept_lease.group, kept_lease.lease, kept_lease.ttl)
             if future is not None:
                 revoking[future] = kept_lease

@@ -132,6 +132,7 @@ class WaitQueue:
             if contender.is_held:
                 contender.hands_over = self._hands_over and bool(ahead)
                 return contender
+            contender.abandon()
 
     async def _stay_if_first(self, contender: Contender) -> bool:
         """Return True if the turn of `contender` has come, and otherwise delete its key.

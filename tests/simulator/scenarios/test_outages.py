@@ -319,3 +319,20 @@ def test_transaction_commits_after_a_response_has_waited_in_the_socket(protocol:
 
     with quiet_cluster(partitions=3, delay_min=5 * MILLISECOND) as setup:
         setup.enter(program).start()
+
+
+def test_lock_that_is_lost_in_an_outage_is_free_after_its_release() -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client() as kv:
+            lock = kv.lock("job", ttl=30)
+            await lock.acquire()
+            node.crash(power_loss=False)
+            await lock.lost.wait()
+            await lock.release()
+            node.start()
+            await asyncio.sleep(5)
+            assert not await lock.locked()
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
