@@ -84,8 +84,17 @@ class WaitQueue:
         that loses its lease rejoins at the end. After a failure, the contender's lease is revoked.
         If `timer` cancels the wait, the contender still gets the lock if its turn has come.
         """
-        if begin is not None:
+        if begin is None:
+            return await self._try(ttl_ms, value)
+        if timer is None or timer.seconds != 0:
             return await self._join(ttl_ms, value, begin, timer)
+        contender = await self._try(ttl_ms, value)
+        if contender is None:
+            begin()
+            await asyncio.Event().wait()  # `timer` cancels this immediately
+        return contender
+
+    async def _try(self, ttl_ms: int, value: bytes) -> Contender | None:
         # A read is cheaper than a failed write, but adds a round trip if the lock is free. The
         # client therefore reads first only if its previous attempt has failed recently.
         failed = self._client.failed_tries

@@ -19,12 +19,12 @@ Begin = Callable[[], None]
 class WaitTimer:
     def __init__(self, limit: asyncio.Timeout, seconds: float | None) -> None:
         self._limit = limit
-        self._seconds = seconds
+        self.seconds = seconds
         self._earlier_cancellations = _cancellations()
 
     def begin(self) -> None:
-        if self._seconds is not None and self._limit.when() is None:
-            self._limit.reschedule(asyncio.get_running_loop().time() + self._seconds)
+        if self.seconds is not None and self._limit.when() is None:
+            self._limit.reschedule(asyncio.get_running_loop().time() + self.seconds)
 
     def has_expired(self) -> bool:
         """Return whether this timer, and nothing else, has cancelled the current task."""
