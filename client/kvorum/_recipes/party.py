@@ -102,6 +102,7 @@ class Presence:
         """Rejoin whenever the lease is lost, until the client is closed."""
         while True:
             await asyncio.wait([self._taken().ended])
+            self._taken().abandon()  # after an outage, the cluster still lists the old entry
             try:
                 self._contender = await self._enter()
             except ClientClosed:

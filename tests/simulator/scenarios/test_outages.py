@@ -336,3 +336,19 @@ def test_lock_that_is_lost_in_an_outage_is_free_after_its_release() -> None:
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+def test_party_lists_a_member_once_after_an_outage() -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client() as kv:
+            party = kv.party("workers", ttl=30)
+            async with party.join("a") as presence:
+                node.crash(power_loss=False)
+                await asyncio.sleep(70)
+                node.start()
+                await asyncio.sleep(15)
+                assert [member.token for member in await party.members()] == [presence.token]
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
