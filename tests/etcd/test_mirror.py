@@ -42,7 +42,9 @@ class Server:
     def __init__(self, address: str, endpoints: str = "") -> None:
         self.url = f"http://{address}"
         self.endpoints = endpoints or self.url
-        self.channel = grpc.insecure_channel(address, CHANNEL_OPTIONS)
+        # By default, channels share connections, including one to an earlier server at `address`.
+        options = (*CHANNEL_OPTIONS, ("grpc.use_local_subchannel_pool", 1))
+        self.channel = grpc.insecure_channel(address, options)
         self.stub = EtcdStub(self.channel)
 
     def put(self, key: bytes, value: bytes = b"x", lease: int = 0) -> int:
