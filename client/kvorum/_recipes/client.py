@@ -15,6 +15,8 @@ from kvorum._types import Bytes, Item
 if TYPE_CHECKING:
     from kvorum._recipes.job_schedule import Schedule
 
+TURN_MARGIN_SECONDS_MAX = 0.1
+
 
 class UpdateTurn:
     """The state that is shared by one client's concurrent updates of the same key.
@@ -33,6 +35,28 @@ class UpdateTurn:
         self.since = 0
         self.seconds = 0.0
         """How long the previous update held `lock`."""
+        self._deadlines: dict[int, float] = {}
+        """The deadlines of the waiting updates, by number."""
+
+    async def acquire(self, number: int, deadline: float) -> None:
+        """Acquire `lock`, but if time is short, only after the updates that have enough.
+
+        In strict order, every update of an overloaded key would start too late to finish, and would
+        make the next one late too.
+        """
+        self._deadlines[number] = deadline
+        try:
+            await self.lock.acquire()
+            while deadline < self._expected_end() <= next(reversed(self._deadlines.values())):
+                self.lock.release()
+                await asyncio.sleep(0)  # a cancelled waiter must run to remove its deadline
+                await self.lock.acquire()
+        finally:
+            del self._deadlines[number]
+
+    def _expected_end(self) -> float:
+        margin = min(2 * self.seconds, TURN_MARGIN_SECONDS_MAX)
+        return asyncio.get_running_loop().time() + self.seconds + margin
 
 
 class RecipeClient(KeyValue):

@@ -104,12 +104,7 @@ class Optimistic:
             )
         try:
             async with asyncio.timeout_at(budget.deadline):
-                await turn.lock.acquire()
-                # Under overload, every update would start too late and only delay the next one. An
-                # update that is short of time therefore lets the later ones go first.
-                if budget.deadline - loop.time() < 2 * turn.seconds:
-                    turn.lock.release()
-                    await turn.lock.acquire()
+                await turn.acquire(number, budget.deadline)
         except TimeoutError:
             raise self._deadline_error() from None
         turn.owner = owner

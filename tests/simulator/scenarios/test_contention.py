@@ -263,3 +263,24 @@ def test_transaction_with_a_huge_timeout_commits_despite_a_steady_writer(timeout
             assert int((await kv.get("hot")).value) == increments + 1
 
     run_processes(program, config=Config())
+
+
+@pytest.mark.parametrize(
+    ("arrivals", "successes"), [([0, 0.1, 1.9], 3), ([0.4 * number for number in range(50)], 10)]
+)
+def test_slow_updates_use_the_available_time(arrivals, successes):
+    async def change(value):
+        await asyncio.sleep(2)
+        return str(int(value or 0) + 1)
+
+    async def program(process):
+        async def update(delay):
+            await asyncio.sleep(delay)
+            with suppress(DeadlineExceeded):
+                await kv.update("hot", change)
+
+        async with process.client(timeout=5) as kv:
+            await asyncio.gather(*map(update, arrivals))
+            assert int((await kv.get("hot")).value) >= successes
+
+    run_processes(program, config=Config())
