@@ -86,6 +86,10 @@ class WaitQueue:
         """
         if begin is None:
             return await self._try(ttl_ms, value)
+        if timer is not None:
+            # A deferred caller (see `admission`) may have less than a round trip left. If each were
+            # cancelled while it joins, none would notice that the lock is free.
+            timer.suspend()
         if timer is None or timer.seconds != 0:
             return await self._join(ttl_ms, value, begin, timer)
         contender = await self._try(ttl_ms, value)

@@ -13,7 +13,7 @@ from kvorum._operations import as_timeout
 from kvorum._types import Duration
 
 Begin = Callable[[], None]
-"""Starts the timer of `wait_timeout`. Only the first call has an effect."""
+"""Starts the timer of `wait_timeout`. The first call determines the deadline."""
 
 
 class WaitTimer:
@@ -21,10 +21,18 @@ class WaitTimer:
         self._limit = limit
         self.seconds = seconds
         self._earlier_cancellations = _cancellations()
+        self._deadline: float | None = None
 
     def begin(self) -> None:
         if self.seconds is not None and self._limit.when() is None:
-            self._limit.reschedule(asyncio.get_running_loop().time() + self.seconds)
+            if self._deadline is None:
+                self._deadline = asyncio.get_running_loop().time() + self.seconds
+            self._limit.reschedule(self._deadline)
+
+    def suspend(self) -> None:
+        """Do not expire before the next call of `begin`, which restores the deadline."""
+        if not self._limit.expired():
+            self._limit.reschedule(None)
 
     def has_expired(self) -> bool:
         """Return whether this timer, and nothing else, has cancelled the current task."""

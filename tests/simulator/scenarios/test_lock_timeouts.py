@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from itertools import pairwise
 
 import pytest
 
@@ -82,3 +83,25 @@ def test_overloaded_pessimistic_counter_keeps_counting() -> None:
 
     with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
         setup.enter(program).start()
+
+
+def test_overloaded_shared_lock_object_keeps_admitting_holders() -> None:
+    acquired_at = []
+
+    async def program(process: Process) -> None:
+        async def request(delay: float) -> None:
+            await asyncio.sleep(delay)
+            started_at = process.loop.time()
+            with suppress(Locked):
+                async with lock:
+                    acquired_at.append(process.loop.time())
+            assert process.loop.time() - started_at < 1.5
+
+        async with process.client() as kv:
+            await kv.put("key", "connected")
+            lock = kv.lock("job", timeout=1)
+            await asyncio.gather(*(request(number / 300) for number in range(1200)))
+
+    with quiet_cluster(delay_min=25 * MILLISECOND) as setup:
+        setup.enter(program).start()
+    assert max(later - earlier for earlier, later in pairwise(acquired_at)) < 0.5
