@@ -67,9 +67,9 @@ async def test_mirror_reloads_after_compaction(kv: AsyncClient, client: RecipeCl
 
 def test_wait_timeout_raises_the_given_error_with_the_duration() -> None:
     async def wait(timeout: float | None, error: BaseException | None = None) -> None:
-        async with wait_timeout(timeout, Locked, "the door was locked") as begin:
+        async with wait_timeout(timeout, Locked, "the door was locked") as timer:
             await asyncio.sleep(0.01)  # not waiting for another client yet
-            begin()
+            timer.begin()
             if error is not None:
                 raise error
             await asyncio.Event().wait()
