@@ -154,7 +154,10 @@ class LeaseKeeper:
         existing = [one for one in kept_leases if self._renewals.drop(one) or one.is_overdue]
         revoking = {}
         for kept_lease in existing:
-            future = self.revocations.start(kept_lease.group, kept_lease.lease, kept_lease.ttl)
+            if kept_lease.is_revoking:
+                continue
+            kept_lease.is_revoking = True
+            future = self.revocations.start(kept_lease.group, kept_lease.lease)
             if future is not None:
                 revoking[future] = kept_lease
         return revoking

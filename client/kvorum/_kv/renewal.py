@@ -35,6 +35,7 @@ class KeptAliveLease:
         "is_kept",
         "is_overdue",
         "is_renewing",
+        "is_revoking",
         "lease",
         "loss",
         "renew_at",
@@ -61,6 +62,8 @@ class KeptAliveLease:
         """Whether `overdue` has reported a loss, which a late renewal must not undo."""
         self.is_renewing = False
         """Whether a renewal is in flight."""
+        self.is_revoking = False
+        """Whether the revocation has started."""
         self.was_missing = False
         """Whether the revocation found that another client had revoked the lease."""
         self.expires_at = 0.0

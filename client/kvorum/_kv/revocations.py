@@ -5,6 +5,7 @@ change would stay taken for its whole TTL.
 """
 
 import asyncio
+import math
 from collections import deque
 from typing import NamedTuple
 
@@ -38,13 +39,14 @@ class Revocations:
         """The event loop in which a retry is scheduled, if there is one."""
 
     def start(
-        self, group: int, lease: int, ttl: float
+        self, group: int, lease: int, retry_seconds: float = math.inf
     ) -> "asyncio.Future[LeaseRevokeResult] | None":
         """Revoke `lease`, even if it is unknown whether its grant succeeded.
 
-        Return the future of the first attempt, or None if that cannot be sent.
+        Return the future of the first attempt, or None if that cannot be sent. Limit
+        `retry_seconds` after a failed grant, because an outage can cause any number of those.
         """
-        retry_until = self._caller.environment.clock() + ttl
+        retry_until = self._caller.environment.clock() + retry_seconds
         return self._send(_Revocation(group, lease, retry_until, self._caller.connections))
 
     def resume(self) -> None:

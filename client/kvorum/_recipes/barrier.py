@@ -195,6 +195,8 @@ class DoubleBarrier:
     async def _enter(self, begin: Begin) -> None:
         """Register a party, and wait until that party's round starts or its key is deleted."""
         contender = await contend(self._client.leases, self._prefix, ttl_ms=self._ttl_ms)
+        # After a long outage, the cluster still has the key, which must not complete a round.
+        contender.on_loss(lambda _reason: contender.abandon())
         try:
             async with aclosing(mirrored(self._client, self._prefix)) as states:
                 async for state in states:

@@ -560,8 +560,8 @@ class Lock:
         """Release the lock, and return once the next waiter can acquire it.
 
         Releasing a lost lock is not an error. If the cluster is unreachable, the client keeps
-        trying in the background until the lock's `ttl` expires. Another thread or task may release
-        a lock that `acquire` has acquired.
+        trying in the background; after `close`, the lock is freed when its `ttl` expires. Another
+        thread or task may release a lock that `acquire` has acquired.
 
         Raises:
             InvalidRequest: The lock has not been acquired, or a `with` block of another thread or

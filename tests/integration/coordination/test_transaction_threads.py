@@ -80,7 +80,7 @@ def test_close_during_the_wait_for_revoked_keys_raises_no_error(cluster):
         identity = await new_identity(caller, group, loop.time() + 30)
         # This locks the key until the node aborts the transaction after `transaction_patience_ms`.
         await send_round(caller, ThreePhaseCoordinator(identity, parts).messages(), 60)
-        await Revocations(caller).start(group, lease, ttl=10)
+        await Revocations(caller).start(group, lease)
         loop.call_later(0.2, kv.close)
         await wait_for_key_deletion(caller, lease, [group], 60)
 

@@ -330,6 +330,7 @@ def test_lock_that_is_lost_in_an_outage_is_free_after_its_release() -> None:
             node.crash(power_loss=False)
             await lock.lost.wait()
             await lock.release()
+            await asyncio.sleep(60)
             node.start()
             await asyncio.sleep(5)
             assert not await lock.locked()
@@ -352,3 +353,26 @@ def test_party_lists_a_member_once_after_an_outage() -> None:
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+def test_double_barrier_keeps_waiting_through_an_outage_longer_than_its_ttl() -> None:
+    entered = []
+
+    async def program(process: Process) -> None:
+        async def step(name: str) -> None:
+            async with kv.double_barrier("step", parties=2, ttl=10):
+                entered.append(name)
+
+        (node,) = setup.cluster.nodes
+        async with process.client() as kv:
+            first = asyncio.create_task(step("a"))
+            await asyncio.sleep(1)
+            node.crash(power_loss=False)
+            await asyncio.sleep(30)
+            node.start()
+            await asyncio.sleep(4)
+            await asyncio.gather(first, step("b"))
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
+    assert sorted(entered) == ["a", "b"]
