@@ -25,7 +25,7 @@ from math import inf
 from operator import attrgetter
 
 from kvorum._core.results import RANGE, TXN
-from kvorum._errors import KvorumError, LimitExceeded
+from kvorum._errors import DeadlineExceeded, KvorumError, LimitExceeded, Unavailable
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
@@ -104,7 +104,11 @@ class WaitQueue:
         failed = self._client.failed_tries
         now = self._client.leases.now()
         is_probably_held = now - failed.get(self.prefix, -inf) < RECENT_SECONDS
-        if not (is_probably_held and await self.is_full(None)):
+        try:
+            is_full = is_probably_held and await self.is_full(None)
+        except DeadlineExceeded as error:  # report an outage as joining the queue would
+            raise Unavailable(f"could not check whether the lock is free: {error}") from error
+        if not is_full:
             with suppress(NotEmpty):
                 if contender := await self._join(ttl_ms, value, begin=None, timer=None):
                     failed.pop(self.prefix, None)

@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 import click
 import pytest
 
-from kvorum import KvorumError
+from kvorum import KvorumError, Unavailable
 from kvorum._core import directory
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
@@ -376,3 +376,17 @@ def test_double_barrier_keeps_waiting_through_an_outage_longer_than_its_ttl() ->
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
     assert sorted(entered) == ["a", "b"]
+
+
+def test_polling_a_lock_on_a_hung_cluster_raises_unavailable() -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=1) as kv, kv.lock("job"):
+            assert not await kv.lock("job").acquire(timeout=0)
+            node.pause()
+            with pytest.raises(Unavailable):
+                await kv.lock("job").acquire(timeout=0)
+            node.resume()
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
