@@ -21,6 +21,10 @@ from kvorum._recipes.wait_timeout import Begin
 T = TypeVar("T")
 
 ADMITTED_MAX = 8
+ADMITTED_IF_FREE_MAX = 512
+"""While no caller has to wait, as with a read lock, the limit grows up to this value. Otherwise an
+object could make only `ADMITTED_MAX` acquisitions per round trip.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -56,13 +60,17 @@ class Admission:
                 await self._wait_for_turn(waiter)
                 had_leases = is_holding() or bool(self._blocked)
                 try:
-                    return await join(lambda: self._block(waiter))
+                    result = await join(lambda: self._block(waiter))
                 except KvorumError as error:
                     self._blocked.discard(waiter)
                     has_leases = had_leases or is_holding() or bool(self._blocked)
                     if not (has_leases and isinstance(error, LimitExceeded)):
                         self._fail_deferred(error)
                         raise
+                else:
+                    if not self._blocked and ADMITTED_MAX <= self._capacity < len(self._waiters):
+                        self._capacity = min(self._capacity + 1, ADMITTED_IF_FREE_MAX)
+                    return result
                 # `LimitExceeded` may be due to the leases and watches of this object's other
                 # callers, which will free them. Instead of failing, wait and admit only one caller
                 # at a time.
@@ -93,6 +101,7 @@ class Admission:
         self._admit()
 
     def _block(self, waiter: _Waiter) -> None:
+        self._capacity = min(self._capacity, ADMITTED_MAX)
         waiter.begin()
         if not self._blocked:
             self._begin_deferred()

@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 from kvorum import Locked
+from kvorum_server.config import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.world.scheduler import MILLISECOND
@@ -105,3 +106,21 @@ def test_overloaded_shared_lock_object_keeps_admitting_holders() -> None:
     with quiet_cluster(delay_min=25 * MILLISECOND) as setup:
         setup.enter(program).start()
     assert max(later - earlier for earlier, later in pairwise(acquired_at)) < 0.5
+
+
+def test_readers_of_a_shared_object_do_not_time_out_behind_each_other() -> None:
+    async def program(process: Process) -> None:
+        async with process.client() as kv:
+            lock = kv.read_write_lock("config", timeout=2)
+
+            @lock.read()
+            async def read() -> bool:
+                return True
+
+            async with lock.write():
+                readers = asyncio.gather(*(read() for _ in range(500)), return_exceptions=True)
+                await asyncio.sleep(0.1)
+            assert (await readers).count(True) == 500
+
+    with quiet_cluster(delay_min=25 * MILLISECOND, config=Config()) as setup:
+        setup.enter(program).start()
