@@ -1,7 +1,7 @@
 """Limit how many callers of one `Lock` object wait in the cluster.
 
 Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
-limits. The callers beyond `ADMITTED_MAX` are *deferred*: they wait in the process, in order, until
+limits. The callers beyond a capacity are *deferred*: they wait in the process, in order, until
 they are *admitted*. Their timeouts start once an admitted caller finds the lock taken, and they
 fail when an admitted caller fails, as in an outage. A holder does not count as admitted, so a stuck
 holder cannot block the deferred callers after `AsyncClient.break_lock`.
@@ -20,11 +20,8 @@ from kvorum._recipes.wait_timeout import Begin
 
 T = TypeVar("T")
 
-ADMITTED_MAX = 8
-ADMITTED_IF_FREE_MAX = 512
-"""While no caller has to wait, as with a read lock, the limit grows up to this value. Otherwise an
-object could make only `ADMITTED_MAX` acquisitions per round trip.
-"""
+SPARE_WAITERS = 7
+ADMITTED_MAX = 512
 
 
 @dataclass(slots=True, eq=False)
@@ -36,11 +33,15 @@ class _Waiter:
 
 
 class Admission:
-    """The waiters of one `Lock` object in one event loop. The first few are admitted."""
+    """The waiters of one `Lock` object in one event loop. The first few are admitted.
 
-    def __init__(self) -> None:
+    `holders_max` callers may get the lock together, so all of those must be in its wait queue.
+    """
+
+    def __init__(self, holders_max: float) -> None:
         self.loop = asyncio.get_running_loop()
-        self._capacity = ADMITTED_MAX
+        self._capacity_max = int(min(holders_max + SPARE_WAITERS, ADMITTED_MAX))
+        self._capacity = self._capacity_max
         self._waiters: dict[_Waiter, None] = {}
         self._blocked: set[_Waiter] = set()
         """The admitted callers that have found the lock taken."""
@@ -68,12 +69,11 @@ class Admission:
                         self._fail_deferred(error)
                         raise
                 else:
-                    if not self._blocked and ADMITTED_MAX <= self._capacity < len(self._waiters):
-                        self._capacity = min(self._capacity + 1, ADMITTED_IF_FREE_MAX)
+                    self._capacity = min(self._capacity + 1, self._capacity_max)
                     return result
                 # `LimitExceeded` may be due to the leases and watches of this object's other
                 # callers, which will free them. Instead of failing, wait and admit only one caller
-                # at a time.
+                # at a time, and one more after each success.
                 self._capacity = 1
                 waiter.turn.clear()
                 self._begin_deferred()
@@ -97,11 +97,10 @@ class Admission:
         del self._waiters[waiter]
         self._blocked.discard(waiter)
         if not self._waiters:
-            self._capacity = ADMITTED_MAX
+            self._capacity = self._capacity_max
         self._admit()
 
     def _block(self, waiter: _Waiter) -> None:
-        self._capacity = min(self._capacity, ADMITTED_MAX)
         waiter.begin()
         if not self._blocked:
             self._begin_deferred()

@@ -215,6 +215,11 @@ class WaitQueue:
         )
 
     @property
+    def holders_max(self) -> float:
+        """The number of concurrent holders, which is infinite for a read lock."""
+        return self._capacity if self.prefix in self._behind else inf
+
+    @property
     def excluded_by(self) -> Sequence[bytes]:
         """The prefixes under which a single holder makes a new contender wait."""
         return self._behind if self._capacity == 1 else ()

@@ -120,6 +120,8 @@ def test_readers_of_a_shared_object_do_not_time_out_behind_each_other() -> None:
             async with lock.write():
                 readers = asyncio.gather(*(read() for _ in range(500)), return_exceptions=True)
                 await asyncio.sleep(0.1)
+            async with lock.write():  # must not overtake the readers
+                await asyncio.sleep(3)
             assert (await readers).count(True) == 500
 
     with quiet_cluster(delay_min=25 * MILLISECOND, config=Config()) as setup:
