@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TypeVar
 
-from kvorum._errors import KvorumError, LimitExceeded
+from kvorum._errors import KvorumError, LimitExceeded, Unavailable
 from kvorum._recipes.contender import PAUSE_SECONDS
 from kvorum._recipes.wait_timeout import Begin
 
@@ -56,6 +56,7 @@ class Admission:
         """
         waiter = _Waiter(begin)
         self._waiters[waiter] = None
+        was_deferred = len(self._waiters) > self._capacity
         try:
             while True:
                 await self._wait_for_turn(waiter)
@@ -63,6 +64,14 @@ class Admission:
                 try:
                     result = await join(lambda: self._block(waiter))
                 except KvorumError as error:
+                    # The blocked callers wait out an outage for as long as their leases last. The
+                    # deferred ones must not fail earlier, even if they are admitted meanwhile.
+                    others_keep_waiting = self._blocked and waiter not in self._blocked
+                    if others_keep_waiting and isinstance(error, Unavailable):
+                        if not was_deferred:
+                            raise
+                        await asyncio.sleep(PAUSE_SECONDS)
+                        continue
                     self._blocked.discard(waiter)
                     has_leases = had_leases or is_holding() or bool(self._blocked)
                     if not (has_leases and isinstance(error, LimitExceeded)):

@@ -89,7 +89,7 @@ class WaitQueue:
         if timer is not None:
             # A deferred caller (see `admission`) may have less than a round trip left. If each were
             # cancelled while it joins, none would notice that the lock is free.
-            timer.suspend()
+            timer.extend(LAST_CHECK_SECONDS)
         if timer is None or timer.seconds != 0:
             return await self._join(ttl_ms, value, begin, timer)
         contender = await self._try(ttl_ms, value)

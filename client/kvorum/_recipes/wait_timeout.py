@@ -24,15 +24,17 @@ class WaitTimer:
         self._deadline: float | None = None
 
     def begin(self) -> None:
-        if self.seconds is not None and self._limit.when() is None:
-            if self._deadline is None:
-                self._deadline = asyncio.get_running_loop().time() + self.seconds
+        if self.seconds is None or self._limit.expired():
+            return
+        if self._deadline is None:
+            self._deadline = asyncio.get_running_loop().time() + self.seconds
+        if self._limit.when() != self._deadline:
             self._limit.reschedule(self._deadline)
 
-    def suspend(self) -> None:
-        """Do not expire before the next call of `begin`, which restores the deadline."""
-        if not self._limit.expired():
-            self._limit.reschedule(None)
+    def extend(self, seconds: float) -> None:
+        """Expire up to `seconds` after the deadline, unless `begin` is called again."""
+        if self._deadline is not None and not self._limit.expired():
+            self._limit.reschedule(self._deadline + seconds)
 
     def has_expired(self) -> bool:
         """Return whether this timer, and nothing else, has cancelled the current task."""

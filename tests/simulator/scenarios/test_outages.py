@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 import click
 import pytest
 
-from kvorum import KvorumError, Unavailable
+from kvorum import KvorumError, Locked, Unavailable
 from kvorum._core import directory
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
@@ -387,6 +387,36 @@ def test_polling_a_lock_on_a_hung_cluster_raises_unavailable() -> None:
             with pytest.raises(Unavailable):
                 await kv.lock("job").acquire(timeout=0)
             node.resume()
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize(
+    ("timeout", "outage", "expected"),
+    [(None, 7, type(None)), (2, 7, Locked), (None, 45, Unavailable)],
+)
+def test_all_waiters_get_the_same_result_in_an_outage(is_shared, timeout, outage, expected) -> None:
+    async def program(process: Process) -> None:
+        async def wait() -> None:
+            async with shared if is_shared else kv.lock("job", ttl=30, timeout=timeout):
+                pass
+
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=5) as kv:
+            shared = kv.lock("job", ttl=30, timeout=timeout)
+            async with kv.lock("job", ttl=600):
+                first, *others = [asyncio.create_task(wait()) for _ in range(20)]
+                await asyncio.sleep(1)
+                node.pause()
+                first.cancel()  # admits a deferred waiter
+                await asyncio.sleep(2)
+                assert {task.done() for task in others} == {timeout is not None}
+                await asyncio.sleep(outage - 2)
+                node.resume()
+            results = await asyncio.gather(*others, return_exceptions=True)
+            assert set(map(type, results)) == {expected}
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
