@@ -20,8 +20,11 @@ from kvorum._recipes.wait_timeout import Begin
 
 T = TypeVar("T")
 
-SPARE_WAITERS = 7
-ADMITTED_MAX = 512
+ADMITTED_MAX = 8
+ADMITTED_PERMITS_MAX = 32
+"""Higher, for more acquisitions per round trip, but each release notifies all these waiters."""
+ADMITTED_READERS_MAX = 512
+"""Only the readers that wait in the cluster get the lock between two writers."""
 
 
 @dataclass(slots=True, eq=False)
@@ -33,14 +36,11 @@ class _Waiter:
 
 
 class Admission:
-    """The waiters of one `Lock` object in one event loop. The first few are admitted.
+    """The waiters of one `Lock` object in one event loop. The first few are admitted."""
 
-    `holders_max` callers may get the lock together, so all of those must be in its wait queue.
-    """
-
-    def __init__(self, holders_max: float) -> None:
+    def __init__(self, capacity: int) -> None:
         self.loop = asyncio.get_running_loop()
-        self._capacity_max = int(min(holders_max + SPARE_WAITERS, ADMITTED_MAX))
+        self._capacity_max = capacity
         self._capacity = self._capacity_max
         self._waiters: dict[_Waiter, None] = {}
         self._blocked: set[_Waiter] = set()

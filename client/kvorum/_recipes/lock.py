@@ -473,7 +473,7 @@ class Lock:
         state = self._state
         if state.admission is None or state.admission.loop is not asyncio.get_running_loop():
             self._client.caller.connections.check_loop()
-            state.admission = Admission(self._queue.holders_max)
+            state.admission = Admission(self._queue.admitted_max)
         relies_on_held = not is_block and state.is_seen_free()
         self._client.waiting.add(waiting)
         try:

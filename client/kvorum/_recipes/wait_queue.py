@@ -27,6 +27,7 @@ from operator import attrgetter
 from kvorum._core.results import RANGE, TXN
 from kvorum._errors import DeadlineExceeded, KvorumError, LimitExceeded, Unavailable
 from kvorum._operations import RecipeKey, prefix_end
+from kvorum._recipes.admission import ADMITTED_MAX, ADMITTED_PERMITS_MAX, ADMITTED_READERS_MAX
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
 from kvorum._recipes.mirror import read_state, until_deleted, until_handover
@@ -215,9 +216,11 @@ class WaitQueue:
         )
 
     @property
-    def holders_max(self) -> float:
-        """The number of concurrent holders, which is infinite for a read lock."""
-        return self._capacity if self.prefix in self._behind else inf
+    def admitted_max(self) -> int:
+        """How many callers of one `Lock` object may wait in this queue (see `admission`)."""
+        if self.prefix not in self._behind:
+            return ADMITTED_READERS_MAX
+        return ADMITTED_MAX if self._capacity == 1 else ADMITTED_PERMITS_MAX
 
     @property
     def excluded_by(self) -> Sequence[bytes]:

@@ -22,6 +22,7 @@ from kvorum import (
 )
 from kvorum._io.loop_lock import LoopLock
 from kvorum._io.owner import _recorded
+from kvorum._recipes.admission import ADMITTED_MAX
 from kvorum._recipes.lock_decorator import decorate_async
 from kvorum.testing import Cluster
 from kvorum_cli.commands.lock import taken
@@ -472,17 +473,17 @@ async def test_deferred_waiters_keep_their_order_and_timeouts(kv):
         order.append(number)
 
     async def are_admitted():
-        return len(await kv.locks("crowded")) == 1 + 8  # the holder and the admitted waiters
+        return len(await kv.locks("crowded")) == 1 + ADMITTED_MAX
 
     async with kv.lock("crowded"):
-        waiters = asyncio.gather(*map(work, range(24)))
+        waiters = asyncio.gather(*map(work, range(3 * ADMITTED_MAX)))
         await eventually(are_admitted, "the first waiters are in the cluster")
         assert await asyncio.create_task(lock.acquire(timeout=0.01)) is False
         impatient = kv.lock("crowded", timeout=0)
-        calls = [impatient.acquire() for _ in range(24)]
+        calls = [impatient.acquire() for _ in range(3 * ADMITTED_MAX)]
         assert set(map(type, await asyncio.gather(*calls, return_exceptions=True))) == {Locked}
     await waiters
-    assert order == list(range(24))
+    assert order == list(range(3 * ADMITTED_MAX))
 
 
 @pytest.mark.parametrize("limit", ["--user-leases-max", "--user-watches-max"])
