@@ -1,4 +1,4 @@
-"""Limit how many callers of one `Lock` object wait in the cluster.
+"""Limit how many callers of one `Lock` or `Semaphore` object wait in the cluster.
 
 Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
 limits. The callers beyond a capacity are *deferred*: they wait in the process, in order, until
@@ -36,7 +36,7 @@ class _Waiter:
 
 
 class Admission:
-    """The waiters of one `Lock` object in one event loop. The first few are admitted."""
+    """The waiters of one object in one event loop. The first few are admitted."""
 
     def __init__(self, capacity: int) -> None:
         self.loop = asyncio.get_running_loop()

@@ -18,7 +18,6 @@ from kvorum._errors import KvorumError
 from kvorum._io.loop_lock import LoopLock
 from kvorum._io.owner import CallerVar, Owner, recorded_in_context
 from kvorum._kv.guard import Loss, LossGuard
-from kvorum._recipes.admission import Admission
 from kvorum._recipes.contender import Contender
 
 DISOWNED_MAX = 64
@@ -139,7 +138,6 @@ class LockState:
     guard: LossGuard
     holds: dict[Hold, None] = field(default_factory=dict)
     released_blocks: set[Hold] = field(default_factory=set)
-    admission: Admission | None = None
     polling: LoopLock = field(default_factory=LoopLock)
     acquisitions: int = 0
     unmatched_releases: int = 0

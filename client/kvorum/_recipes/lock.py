@@ -60,7 +60,6 @@ from kvorum._io.user_warning import warn_application
 from kvorum._kv.fence import Fence
 from kvorum._kv.guard import Loss, LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
-from kvorum._recipes.admission import Admission
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import PAUSE_SECONDS, Contender
 from kvorum._recipes.hold import Hold, LockState, inherited_hold, own_hold
@@ -471,9 +470,7 @@ class Lock:
         if timeout != 0:
             self._warn_of_deadlock(caller)
         state = self._state
-        if state.admission is None or state.admission.loop is not asyncio.get_running_loop():
-            self._client.caller.connections.check_loop()
-            state.admission = Admission(self._queue.admitted_max)
+        admission = self._queue.admission()
         relies_on_held = not is_block and state.is_seen_free()
         self._client.waiting.add(waiting)
         try:
@@ -484,7 +481,7 @@ class Lock:
                         timer.begin()
                         await self._wait_for_release()
                         relies_on_held = True
-                    contender = await state.admission.run(join, timer.begin, state.is_holding)
+                    contender = await admission.run(join, timer.begin, state.is_holding)
                     if not (contender and relies_on_held and self._would_be_hidden(blocking=False)):
                         return contender
                     # Another caller of this object has acquired and lost the lock during the wait.

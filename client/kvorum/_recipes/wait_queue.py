@@ -27,7 +27,12 @@ from operator import attrgetter
 from kvorum._core.results import RANGE, TXN
 from kvorum._errors import DeadlineExceeded, KvorumError, LimitExceeded, Unavailable
 from kvorum._operations import RecipeKey, prefix_end
-from kvorum._recipes.admission import ADMITTED_MAX, ADMITTED_PERMITS_MAX, ADMITTED_READERS_MAX
+from kvorum._recipes.admission import (
+    ADMITTED_MAX,
+    ADMITTED_PERMITS_MAX,
+    ADMITTED_READERS_MAX,
+    Admission,
+)
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
 from kvorum._recipes.mirror import read_state, until_deleted, until_handover
@@ -70,6 +75,7 @@ class WaitQueue:
         self._behind = behind
         self._capacity = capacity
         self._watched_max = 2 * capacity - 1
+        self._admission: Admission | None = None
 
     async def first(
         self,
@@ -215,9 +221,14 @@ class WaitQueue:
             [caller.start_query(route, query, RANGE, timeout) for query in queries]
         )
 
-    @property
-    def admitted_max(self) -> int:
-        """How many callers of one `Lock` object may wait in this queue (see `admission`)."""
+    def admission(self) -> Admission:
+        """Return the admission of the running event loop."""
+        if self._admission is None or self._admission.loop is not asyncio.get_running_loop():
+            self._client.caller.connections.check_loop()
+            self._admission = Admission(self._admitted_max())
+        return self._admission
+
+    def _admitted_max(self) -> int:
         if self.prefix not in self._behind:
             return ADMITTED_READERS_MAX
         return ADMITTED_MAX if self._capacity == 1 else ADMITTED_PERMITS_MAX

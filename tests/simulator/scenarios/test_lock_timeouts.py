@@ -126,3 +126,22 @@ def test_readers_of_a_shared_object_do_not_time_out_behind_each_other() -> None:
 
     with quiet_cluster(delay_min=25 * MILLISECOND, config=Config()) as setup:
         setup.enter(program).start()
+
+
+def test_permits_of_one_semaphore_object_share_the_limit_of_waiters() -> None:
+    async def program(process: Process) -> None:
+        async def work() -> int:
+            async with semaphore.permit() as permit:
+                return permit.token
+
+        async with process.client() as kv:
+            semaphore = kv.semaphore("api", permits=2)
+            async with semaphore.permit(), semaphore.permit():
+                waiters = asyncio.gather(*(work() for _ in range(50)))
+                await asyncio.sleep(1)
+                assert len(await kv.locks("api")) == 2 + 32
+            tokens = await waiters
+            assert tokens == sorted(set(tokens))
+
+    with quiet_cluster(config=Config()) as setup:
+        setup.enter(program).start()
