@@ -35,11 +35,13 @@ class UpdateTurn:
         self.since = 0
         self.seconds = 0.0
         """How long the previous update held `lock`."""
+        self.is_overloaded = False
+        """Whether an update has missed its deadline since the last time that none was waiting."""
         self._deadlines: dict[int, float] = {}
         """The deadlines of the waiting updates, by number."""
 
     async def acquire(self, number: int, deadline: float) -> None:
-        """Acquire `lock`, but if time is short, only after the updates that have enough.
+        """Acquire `lock`, but under overload only after the updates that have enough time.
 
         In strict order, every update of an overloaded key would start too late to finish, and would
         make the next one late too.
@@ -47,16 +49,19 @@ class UpdateTurn:
         self._deadlines[number] = deadline
         try:
             await self.lock.acquire()
-            while deadline < self._expected_end() <= next(reversed(self._deadlines.values())):
+            while self.is_overloaded and self._should_yield(deadline):
                 self.lock.release()
                 await asyncio.sleep(0)  # a cancelled waiter must run to remove its deadline
                 await self.lock.acquire()
         finally:
             del self._deadlines[number]
+            if not self._deadlines:
+                self.is_overloaded = False
 
-    def _expected_end(self) -> float:
+    def _should_yield(self, deadline: float) -> bool:
         margin = min(2 * self.seconds, TURN_MARGIN_SECONDS_MAX)
-        return asyncio.get_running_loop().time() + self.seconds + margin
+        expected_end = asyncio.get_running_loop().time() + self.seconds + margin
+        return deadline < expected_end <= next(reversed(self._deadlines.values()))
 
 
 class RecipeClient(KeyValue):

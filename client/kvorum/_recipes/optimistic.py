@@ -113,6 +113,7 @@ class Optimistic:
             return await self._update(turn, function, number, budget)
         finally:
             turn.seconds = loop.time() - started_at
+            turn.is_overloaded |= budget.is_exhausted
             turn.owner = None
             turn.lock.release()
 

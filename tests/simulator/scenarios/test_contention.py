@@ -284,3 +284,16 @@ def test_slow_updates_use_the_available_time(arrivals, successes):
             assert int((await kv.get("hot")).value) >= successes
 
     run_processes(program, config=Config())
+
+
+def test_quick_update_keeps_its_turn_between_slow_ones():
+    async def program(process):
+        async def append(letter, delay, seconds):
+            await asyncio.sleep(delay)
+            await kv.update("hot", lambda value: asyncio.sleep(seconds, (value or b"") + letter))
+
+        async with process.client(timeout=5) as kv:
+            await asyncio.gather(append(b"a", 0, 3), append(b"b", 0.1, 0), append(b"c", 2, 3))
+            assert (await kv.get("hot")).value == b"abc"
+
+    run_processes(program, config=Config())
