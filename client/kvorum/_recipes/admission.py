@@ -3,8 +3,8 @@
 Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
 limits. The callers beyond a capacity are *deferred*: they wait in the process, in order, until
 they are *admitted*. Their timeouts start once an admitted caller finds the lock taken, and they
-fail when an admitted caller fails, as in an outage. A holder does not count as admitted, so a stuck
-holder cannot block the deferred callers after `AsyncClient.break_lock`.
+fail about when they would have failed in the cluster. A holder does not count as admitted, so a
+stuck holder cannot block the deferred callers after `AsyncClient.break_lock`.
 """
 
 import asyncio
@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from copy import copy
 from dataclasses import dataclass, field
 from itertools import islice
+from math import inf
 from typing import TypeVar
 
 from kvorum._errors import KvorumError, LimitExceeded, Unavailable
@@ -25,23 +26,33 @@ ADMITTED_PERMITS_MAX = 32
 """Higher, for more acquisitions per round trip, but each release notifies all these waiters."""
 ADMITTED_READERS_MAX = 512
 """Only the readers that wait in the cluster get the lock between two writers."""
+BURST_SECONDS = 0.1
+"""Callers that arrive within this time, as from `asyncio.gather`, fail together."""
 
 
 @dataclass(slots=True, eq=False)
 class _Waiter:
     begin: Begin
+    arrived_at: float
     turn: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the caller is admitted or has an `error`."""
     error: KvorumError | None = None
+
+    def fail(self, error: KvorumError) -> None:
+        self.error = copy(error)  # each caller needs its own traceback
+        self.turn.set()
 
 
 class Admission:
     """The waiters of one object in one event loop. The first few are admitted."""
 
-    def __init__(self, capacity: int) -> None:
+    def __init__(self, capacity: int, ttl: float) -> None:
         self.loop = asyncio.get_running_loop()
         self._capacity_max = capacity
         self._capacity = self._capacity_max
+        self._ttl = ttl
+        self._responded_at = -inf
+        """When a caller last acquired the lock or found it taken."""
         self._waiters: dict[_Waiter, None] = {}
         self._blocked: set[_Waiter] = set()
         """The admitted callers that have found the lock taken."""
@@ -54,31 +65,32 @@ class Admission:
         `join` calls its argument when it finds the lock taken. `begin` starts the caller's timeout.
         `is_holding` returns whether the `Lock` object has a holder.
         """
-        waiter = _Waiter(begin)
+        waiter = _Waiter(begin, self.loop.time())
         self._waiters[waiter] = None
         was_deferred = len(self._waiters) > self._capacity
         try:
             while True:
                 await self._wait_for_turn(waiter)
                 had_leases = is_holding() or bool(self._blocked)
+                joined_at = self.loop.time()
                 try:
                     result = await join(lambda: self._block(waiter))
                 except KvorumError as error:
-                    # The blocked callers wait out an outage for as long as their leases last. The
-                    # deferred ones must not fail earlier, even if they are admitted meanwhile.
-                    others_keep_waiting = self._blocked and waiter not in self._blocked
-                    if others_keep_waiting and isinstance(error, Unavailable):
-                        if not was_deferred:
+                    if isinstance(error, Unavailable) and waiter not in self._blocked:
+                        self._fail_in_outage(error, joined_at)
+                        if not (was_deferred and self._waits_out_outage(waiter)):
                             raise
                         await asyncio.sleep(PAUSE_SECONDS)
                         continue
                     self._blocked.discard(waiter)
                     has_leases = had_leases or is_holding() or bool(self._blocked)
                     if not (has_leases and isinstance(error, LimitExceeded)):
-                        self._fail_deferred(error)
+                        for deferred in self._deferred():
+                            deferred.fail(error)
                         raise
                 else:
                     self._capacity = min(self._capacity + 1, self._capacity_max)
+                    self._responded_at = self.loop.time()
                     return result
                 # `LimitExceeded` may be due to the leases and watches of this object's other
                 # callers, which will free them. Instead of failing, wait and admit only one caller
@@ -113,6 +125,7 @@ class Admission:
         waiter.begin()
         if not self._blocked:
             self._begin_deferred()
+        self._responded_at = self.loop.time()
         self._blocked.add(waiter)
 
     def _deferred(self) -> list[_Waiter]:
@@ -122,7 +135,17 @@ class Admission:
         for waiter in self._deferred():
             waiter.begin()
 
-    def _fail_deferred(self, error: KvorumError) -> None:
+    def _waits_out_outage(self, waiter: _Waiter) -> bool:
+        """Return whether `waiter` would still have a lease if it had not been deferred."""
+        if self._blocked:
+            return True
+        has_joined = waiter.arrived_at <= self._responded_at
+        return has_joined and self.loop.time() < self._responded_at + self._ttl
+
+    def _fail_in_outage(self, error: Unavailable, joined_at: float) -> None:
+        """Fail the deferred callers that have waited as long as the join that raised `error`."""
         for waiter in self._deferred():
-            waiter.error = copy(error)  # each caller needs its own traceback
-            waiter.turn.set()
+            if waiter.arrived_at > joined_at + BURST_SECONDS:
+                break
+            if not self._waits_out_outage(waiter):
+                waiter.fail(error)

@@ -470,7 +470,7 @@ class Lock:
         if timeout != 0:
             self._warn_of_deadlock(caller)
         state = self._state
-        admission = self._queue.admission()
+        admission = self._queue.admission(self._ttl_ms)
         relies_on_held = not is_block and state.is_seen_free()
         self._client.waiting.add(waiting)
         try:

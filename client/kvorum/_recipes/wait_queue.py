@@ -221,11 +221,11 @@ class WaitQueue:
             [caller.start_query(route, query, RANGE, timeout) for query in queries]
         )
 
-    def admission(self) -> Admission:
+    def admission(self, ttl_ms: int) -> Admission:
         """Return the admission of the running event loop."""
         if self._admission is None or self._admission.loop is not asyncio.get_running_loop():
             self._client.caller.connections.check_loop()
-            self._admission = Admission(self._admitted_max())
+            self._admission = Admission(self._admitted_max(), ttl_ms / 1000)
         return self._admission
 
     def _admitted_max(self) -> int:

@@ -420,3 +420,49 @@ def test_all_waiters_get_the_same_result_in_an_outage(is_shared, timeout, outage
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+def test_callers_of_a_free_semaphore_fail_only_after_the_client_timeout() -> None:
+    failed_after = []
+
+    async def program(process: Process) -> None:
+        async def work(delay: float) -> None:
+            await asyncio.sleep(delay)
+            started_at = process.loop.time()
+            try:
+                async with semaphore.permit():
+                    pass
+            except Unavailable:
+                failed_after.append(process.loop.time() - started_at)
+
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=5) as kv:
+            semaphore = kv.semaphore("api", permits=100)
+            await work(0)
+            node.pause()
+            setup.cluster.scheduler.after(5300 * MILLISECOND, node.resume)
+            await asyncio.gather(*(work(number / 20) for number in range(100)))
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
+    assert min(failed_after) > 4.8
+
+
+def test_batch_behind_a_semaphore_survives_an_outage_shorter_than_its_ttl() -> None:
+    async def program(process: Process) -> None:
+        async def work(number: int) -> bool:
+            async with semaphore.permit():
+                if number == 49:  # the admitted callers are joining, and none waits in the cluster
+                    node.pause()
+                    setup.cluster.scheduler.after(6 * SECOND, node.resume)
+                await asyncio.sleep(0.5)
+            return True
+
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=5) as kv:
+            semaphore = kv.semaphore("api", permits=100, ttl=30)
+            results = await asyncio.gather(*map(work, range(150)), return_exceptions=True)
+            assert results.count(True) == 150
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
