@@ -22,10 +22,8 @@ from kvorum._recipes.wait_timeout import Begin
 T = TypeVar("T")
 
 ADMITTED_MAX = 8
-ADMITTED_PERMITS_MAX = 32
-"""Higher, for more acquisitions per round trip, but each release notifies all these waiters."""
-ADMITTED_READERS_MAX = 512
-"""Only the readers that wait in the cluster get the lock between two writers."""
+ADMITTED_SHARED_MAX = 512
+"""The limit for read locks and semaphores, which let many waiters proceed together."""
 BURST_SECONDS = 0.1
 """Callers that arrive within this time, as from `asyncio.gather`, fail together."""
 
@@ -80,6 +78,8 @@ class Admission:
                         self._fail_in_outage(error, joined_at)
                         if not (was_deferred and self._waits_out_outage(waiter)):
                             raise
+                        waiter.begin()
+                        self._begin_deferred()
                         await asyncio.sleep(PAUSE_SECONDS)
                         continue
                     self._blocked.discard(waiter)

@@ -11,6 +11,7 @@ A read lock cannot be upgraded to a write lock, because two upgrading readers wo
 from functools import partial
 
 from kvorum._blocking import Blocking, factory
+from kvorum._recipes.admission import ADMITTED_SHARED_MAX
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import BlockingLock, Lock
 from kvorum._recipes.wait_queue import WaitQueue
@@ -60,7 +61,9 @@ class ReadWriteLock:
             async with kv.read_write_lock("prices").read():
                 assert await kv.get("price/tea") is None
         """
-        queue = WaitQueue(self._client, self._readers, [self._writers])
+        queue = WaitQueue(
+            self._client, self._readers, [self._writers], admitted_max=ADMITTED_SHARED_MAX
+        )
         return self._options(queue, f"the read lock {self._name!r}")
 
     def write(self) -> Lock:

@@ -8,12 +8,16 @@ from functools import partial
 
 from kvorum._blocking import Blocking, factory
 from kvorum._errors import InvalidRequest
+from kvorum._recipes.admission import ADMITTED_SHARED_MAX
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import BlockingLock, Lock
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._types import Bytes
 
 PERMITS_MAX = 500
+WAITER_COST_MAX = 3200
+"""Limits the waiters in the cluster times the permits, because each watches two keys per permit."""
+ADMITTED_MIN = 32
 
 
 class Semaphore:
@@ -36,7 +40,10 @@ class Semaphore:
         if not 1 <= permits <= PERMITS_MAX:
             raise InvalidRequest(f"permits is {permits}; it must be from 1 to {PERMITS_MAX}")
         prefix = client.prefix_of("semaphore", name)
-        self._queue = WaitQueue(client, prefix, [prefix], capacity=permits)
+        admitted_max = min(max(WAITER_COST_MAX // permits, ADMITTED_MIN), ADMITTED_SHARED_MAX)
+        self._queue = WaitQueue(
+            client, prefix, [prefix], capacity=permits, admitted_max=admitted_max
+        )
         self._name = name
         self._permits = permits
         self._options = options

@@ -27,12 +27,7 @@ from operator import attrgetter
 from kvorum._core.results import RANGE, TXN
 from kvorum._errors import DeadlineExceeded, KvorumError, LimitExceeded, Unavailable
 from kvorum._operations import RecipeKey, prefix_end
-from kvorum._recipes.admission import (
-    ADMITTED_MAX,
-    ADMITTED_PERMITS_MAX,
-    ADMITTED_READERS_MAX,
-    Admission,
-)
+from kvorum._recipes.admission import ADMITTED_MAX, Admission
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
 from kvorum._recipes.mirror import read_state, until_deleted, until_handover
@@ -66,6 +61,7 @@ class WaitQueue:
         *,
         capacity: int = 1,
         hands_over: bool = False,
+        admitted_max: int = ADMITTED_MAX,
     ) -> None:
         assert capacity == 1 or len(behind) == 1, "several holders require a single queue"
         assert not hands_over or (capacity == 1 and list(behind) == [prefix]), "must be exclusive"
@@ -75,6 +71,7 @@ class WaitQueue:
         self._behind = behind
         self._capacity = capacity
         self._watched_max = 2 * capacity - 1
+        self._admitted_max = admitted_max
         self._admission: Admission | None = None
 
     async def first(
@@ -225,13 +222,8 @@ class WaitQueue:
         """Return the admission of the running event loop."""
         if self._admission is None or self._admission.loop is not asyncio.get_running_loop():
             self._client.caller.connections.check_loop()
-            self._admission = Admission(self._admitted_max(), ttl_ms / 1000)
+            self._admission = Admission(self._admitted_max, ttl_ms / 1000)
         return self._admission
-
-    def _admitted_max(self) -> int:
-        if self.prefix not in self._behind:
-            return ADMITTED_READERS_MAX
-        return ADMITTED_MAX if self._capacity == 1 else ADMITTED_PERMITS_MAX
 
     @property
     def excluded_by(self) -> Sequence[bytes]:

@@ -1,7 +1,7 @@
 """Tests of many waiters whose timeouts are shorter than the wait queue, in simulated time."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from itertools import pairwise
 
 import pytest
@@ -135,11 +135,13 @@ def test_permits_of_one_semaphore_object_share_the_limit_of_waiters() -> None:
                 return permit.token
 
         async with process.client() as kv:
-            semaphore = kv.semaphore("api", permits=2)
-            async with semaphore.permit(), semaphore.permit():
+            semaphore = kv.semaphore("api", permits=100)
+            async with AsyncExitStack() as stack:
+                for _ in range(100):
+                    await stack.enter_async_context(semaphore.permit())
                 waiters = asyncio.gather(*(work() for _ in range(50)))
                 await asyncio.sleep(1)
-                assert len(await kv.locks("api")) == 2 + 32
+                assert len(await kv.locks("api")) == 100 + 32
             tokens = await waiters
             assert tokens == sorted(set(tokens))
 

@@ -448,21 +448,22 @@ def test_callers_of_a_free_semaphore_fail_only_after_the_client_timeout() -> Non
     assert min(failed_after) > 4.8
 
 
-def test_batch_behind_a_semaphore_survives_an_outage_shorter_than_its_ttl() -> None:
+@pytest.mark.parametrize(("timeout", "outcomes"), [(None, {bool}), (1, {bool, Locked})])
+def test_batch_behind_a_semaphore_waits_out_an_outage_until_its_timeout(timeout, outcomes) -> None:
     async def program(process: Process) -> None:
         async def work(number: int) -> bool:
             async with semaphore.permit():
                 if number == 49:  # the admitted callers are joining, and none waits in the cluster
                     node.pause()
-                    setup.cluster.scheduler.after(6 * SECOND, node.resume)
+                    setup.cluster.scheduler.after(8 * SECOND, node.resume)
                 await asyncio.sleep(0.5)
             return True
 
         (node,) = setup.cluster.nodes
         async with process.client(timeout=5) as kv:
-            semaphore = kv.semaphore("api", permits=100, ttl=30)
+            semaphore = kv.semaphore("api", permits=100, ttl=30, timeout=timeout)
             results = await asyncio.gather(*map(work, range(150)), return_exceptions=True)
-            assert results.count(True) == 150
+            assert set(map(type, results)) == outcomes
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
