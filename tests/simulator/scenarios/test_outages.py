@@ -467,3 +467,22 @@ def test_batch_behind_a_semaphore_waits_out_an_outage_until_its_timeout(timeout,
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+def test_deferred_waiter_outlasts_the_admitted_ones_that_time_out_in_an_outage() -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=1) as kv:
+            shared = kv.lock("job", ttl=10)
+            async with kv.lock("job", ttl=60):
+                admitted = asyncio.gather(*(shared.acquire(timeout=12) for _ in range(8)))
+                deferred = asyncio.create_task(shared.acquire())
+                await asyncio.sleep(11)
+                node.pause()
+                await asyncio.sleep(4)
+                node.resume()
+            assert not any(await admitted)
+            assert await deferred
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
