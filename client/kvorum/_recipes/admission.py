@@ -49,6 +49,7 @@ class Admission:
         self._capacity_max = capacity
         self._capacity = self._capacity_max
         self._ttl = ttl
+        self._checked_at = -inf
         self._leased_at = -inf
         """When a caller with a lease last left, with the lock or without it."""
         self._waiters: dict[_Waiter, None] = {}
@@ -79,7 +80,6 @@ class Admission:
                         if not (was_deferred and self._waits_out_outage(waiter)):
                             raise
                         waiter.begin()
-                        self._begin_deferred()
                         await asyncio.sleep(PAUSE_SECONDS)
                         continue
                     self._blocked.discard(waiter)
@@ -145,8 +145,13 @@ class Admission:
 
     def _fail_in_outage(self, error: Unavailable, joined_at: float) -> None:
         """Fail the deferred callers that have waited as long as the join that raised `error`."""
+        if self.loop.time() < self._checked_at + PAUSE_SECONDS:  # many joins fail together
+            return
         for waiter in self._deferred():
             if waiter.arrived_at > joined_at + BURST_SECONDS:
                 break
-            if not self._waits_out_outage(waiter):
+            if self._waits_out_outage(waiter):
+                waiter.begin()
+            else:
                 waiter.fail(error)
+        self._checked_at = self.loop.time()
