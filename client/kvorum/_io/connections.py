@@ -46,6 +46,8 @@ class Connections:
         """
         self.background_calls: set[asyncio.Future[Any]] = set()
         """The requests in flight whose results no task awaits. `close` waits briefly for them."""
+        self.registrations: set[asyncio.Future[None]] = set()
+        """The joins of wait queues in flight. `close` waits briefly, so that they can be undone."""
         self._process = 0
         """The process that connected first, or 0."""
         self._unusable_reason = ""
@@ -117,6 +119,7 @@ class Connections:
             return
         self._pump = self._watch_pump = self._lookups = None
         self.background_calls.clear()
+        self.registrations.clear()
         self._dispatcher.reset()
         self.watches = self._make_watches()
         self.on_new_loop()
@@ -156,10 +159,17 @@ class Connections:
         may then stay open until the cluster expires them.
         """
         try:
-            if self.background_calls and not self.is_inherited:
-                await asyncio.wait(self.background_calls, timeout=CLOSING_SECONDS)
+            if not self.is_inherited:
+                await self._finish_cleanup()
         finally:
             await self._end()
+
+    async def _finish_cleanup(self) -> None:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + CLOSING_SECONDS
+        for futures in (self.registrations, self.background_calls):
+            if futures:
+                await asyncio.wait(futures, timeout=deadline - loop.time())
 
     async def _end(self) -> None:
         self._unusable_reason = self._unusable_reason or "the client is closed; create a new one"

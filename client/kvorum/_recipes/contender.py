@@ -224,7 +224,11 @@ async def send_grant(
     """
     caller = leases.caller
     group = (await caller.table("txn", None)).group_of(prefix)
-    caller.connections.pump()  # raises `ClientClosed` here, where nothing has to be undone
+    connections = caller.connections
+    # These calls raise `ClientClosed` here, where nothing has to be undone.
+    leases.check_open()
+    registration = connections.pump().loop.create_future()
+    connections.registrations.add(registration)
     since = leases.now()
     try:
         response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
@@ -240,6 +244,9 @@ async def send_grant(
                 f"object, because the registration request failed: {error}"
             ) from error
         raise
+    finally:
+        connections.registrations.discard(registration)
+        registration.set_result(None)
     while not response.succeeded:  # find the nested txn that has succeeded
         if not response.results:
             raise NotEmpty

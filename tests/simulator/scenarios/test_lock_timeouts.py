@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvorum import Locked
+from kvorum import ClientClosed, Locked
 from kvorum_server.config import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import quiet_cluster
@@ -146,4 +146,21 @@ def test_permits_of_one_semaphore_object_share_the_limit_of_waiters() -> None:
             assert tokens == sorted(set(tokens))
 
     with quiet_cluster(config=Config()) as setup:
+        setup.enter(program).start()
+
+
+def test_close_at_any_moment_of_an_acquisition_leaves_the_lock_free() -> None:
+    async def program(process: Process) -> None:
+        async with process.client() as observer:
+            for milliseconds in range(0, 80, 3):
+                async with process.client() as kv:
+                    lock = kv.lock("job", ttl=60)
+                    acquiring = asyncio.create_task(lock.acquire())
+                    await asyncio.sleep(milliseconds / 1000)
+                with suppress(ClientClosed):
+                    await acquiring
+                await asyncio.sleep(0.1)
+                assert not await observer.lock("job").locked()
+
+    with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
         setup.enter(program).start()
