@@ -44,6 +44,7 @@ from kvorum._errors import (
     from_wire,
 )
 from kvorum._io.caller import Caller
+from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import failure_of, responses
 from kvorum._io.logger import LOGGER
 from kvorum._kv.key_value import KeyValue
@@ -98,9 +99,7 @@ async def all_of(parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
     try:
         return await asyncio.gather(*tasks)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 class BackupMethods(KeyValue):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from kvorum._errors import PermissionDenied, Unauthenticated, Unavailable
+from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import Dial, PinnedEndpoint, failure_of, request
 from kvorum._types import (
     Activity,
@@ -246,9 +247,7 @@ async def cluster_status(
             await asyncio.wait(pending, return_when=when)
             status = _combine(calls, cluster_id)
     finally:
-        for call in calls.values():
-            call.cancel()
-        responses = await asyncio.gather(*calls.values(), return_exceptions=True)
+        responses = await cancel_and_wait(*calls.values())
     for response in reversed(responses):
         if isinstance(response, PermissionDenied | Unauthenticated) and not status.nodes:
             raise response

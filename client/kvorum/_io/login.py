@@ -22,6 +22,7 @@ from typing import TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from kvorum._errors import InvalidRequest
+from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import UNAUTHENTICATED, Dialled
 from kvorum._operations import as_text
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
@@ -129,9 +130,7 @@ class Login:
             self._renewal.cancel()
         elif self._renewal is not None and self._renewal.get_loop() is asyncio.get_running_loop():
             tasks.append(self._renewal)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     def _schedule_renewal(self) -> None:
         """Renew after about half of the token's remaining lifetime. The delay is random, because

@@ -31,6 +31,7 @@ from kvorum._errors import (
     WrongLoop,
 )
 from kvorum._io.caller import Caller, ignore_error
+from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.pump import Pump
 from kvorum._operations import as_int64, as_seconds
 from kvorum._types import Duration, Event, Item, ScanResult
@@ -312,8 +313,7 @@ class Watch:
             try:
                 await asyncio.wait((wanted, checking), return_when=asyncio.FIRST_COMPLETED)
             finally:
-                checking.cancel()
-                await asyncio.gather(checking, return_exceptions=True)
+                await cancel_and_wait(checking)
         return wanted.done()
 
     async def _check(self) -> None:

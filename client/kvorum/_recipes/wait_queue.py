@@ -26,6 +26,7 @@ from operator import attrgetter
 
 from kvorum._core.results import RANGE, TXN
 from kvorum._errors import DeadlineExceeded, KvorumError, LimitExceeded, Unavailable
+from kvorum._io.cancellation import cancel_and_wait
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.admission import ADMITTED_MAX, Admission
 from kvorum._recipes.client import RecipeClient
@@ -269,8 +270,7 @@ class WaitQueue:
         try:
             await asyncio.wait((departure, contender.ended), return_when=asyncio.FIRST_COMPLETED)
         finally:
-            departure.cancel()
-            (outcome,) = await asyncio.gather(departure, return_exceptions=True)
+            (outcome,) = await cancel_and_wait(departure)
         if isinstance(outcome, KvorumError):
             raise outcome
         return self._hands_over and outcome is True

@@ -164,3 +164,20 @@ def test_close_at_any_moment_of_an_acquisition_leaves_the_lock_free() -> None:
 
     with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
         setup.enter(program).start()
+
+
+def test_second_cancellation_of_a_waiter_keeps_its_message() -> None:
+    async def program(process: Process) -> None:
+        async with process.client() as kv, kv.lock("job"):
+            for iterations in range(1, 10):
+                waiting = asyncio.create_task(kv.lock("job").acquire())
+                await asyncio.sleep(0.1)
+                waiting.cancel("first")
+                for _ in range(iterations):
+                    await asyncio.sleep(0)
+                expected = "second" if waiting.cancel("second") else "first"
+                with pytest.raises(asyncio.CancelledError, match=expected):
+                    await waiting
+
+    with quiet_cluster() as setup:
+        setup.enter(program).start()
