@@ -50,6 +50,8 @@ class Admission:
         self._capacity = self._capacity_max
         self._ttl = ttl
         self._checked_at = -inf
+        self._responded_at = -inf
+        """When a caller last acquired the lock or found it taken."""
         self._leased_at = -inf
         """When a caller with a lease last left, with the lock or without it."""
         self._waiters: dict[_Waiter, None] = {}
@@ -90,7 +92,7 @@ class Admission:
                         raise
                 else:
                     self._capacity = min(self._capacity + 1, self._capacity_max)
-                    self._leased_at = self.loop.time()
+                    self._responded_at = self._leased_at = self.loop.time()
                     return result
                 # `LimitExceeded` may be due to the leases and watches of this object's other
                 # callers, which will free them. Instead of failing, wait and admit only one caller
@@ -127,6 +129,7 @@ class Admission:
         waiter.begin()
         if not self._blocked:
             self._begin_deferred()
+        self._responded_at = self.loop.time()
         self._blocked.add(waiter)
 
     def _deferred(self) -> list[_Waiter]:
@@ -138,10 +141,9 @@ class Admission:
 
     def _waits_out_outage(self, waiter: _Waiter) -> bool:
         """Return whether `waiter` would still have a lease if it had not been deferred."""
-        if self._blocked:
-            return True
-        has_joined = waiter.arrived_at <= self._leased_at
-        return has_joined and self.loop.time() < self._leased_at + self._ttl
+        if waiter.arrived_at > self._responded_at:  # it may have arrived during the outage
+            return False
+        return bool(self._blocked) or self.loop.time() < self._leased_at + self._ttl
 
     def _fail_in_outage(self, error: Unavailable, joined_at: float) -> None:
         """Fail the deferred callers that have waited as long as the join that raised `error`."""
