@@ -267,7 +267,8 @@ class AsyncClient(
         Idempotent.
 
         This takes at most about a second. Pending calls raise `ClientClosed`, or
-        `UnknownOutcome` if they are writes in flight.
+        `UnknownOutcome` if they are writes in flight. The cluster resolves an interrupted commit as
+        it does after a crash, so its keys and the locks that fence it stay taken until then.
 
         Example::
 
