@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kvorum import AsyncClient, InvalidRequest, LeaseLost, LockLost, WrongLoop
+from kvorum import AsyncClient, InvalidRequest, LeaseLost, LockLost, WrongLoop, testing
 from kvorum._io.environment import Environment
 from kvorum_cli.commands import lock as lock_command
 from kvorum_cli.exits import Stop
@@ -227,3 +227,21 @@ async def test_releasing_a_lock_on_another_loop_is_rejected(kv: AsyncClient) -> 
         with pytest.raises(WrongLoop):
             await asyncio.to_thread(asyncio.run, lock.release())
         assert lock.held
+
+
+def test_release_that_fails_in_an_outage_is_repeated_in_the_next_loop() -> None:
+    with testing.Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        kv = cluster.async_client(timeout=2)
+
+        async def release_in_outage() -> None:
+            async with kv.lock("job", ttl=600):
+                node.kill()
+
+        async def is_free() -> bool:
+            return not await kv.lock("job").locked()
+
+        asyncio.run(release_in_outage())
+        node.start()
+        asyncio.run(eventually(is_free, "the lock is free"))
+        asyncio.run(kv.close())
