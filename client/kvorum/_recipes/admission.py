@@ -50,8 +50,8 @@ class Admission:
         self._capacity = self._capacity_max
         self._ttl = ttl
         self._checked_at = -inf
-        self._responded_at = -inf
-        """When a caller last acquired the lock or found it taken."""
+        self._reachable_at = -inf
+        """The latest time at which the cluster counts as having been reachable."""
         self._leased_at = -inf
         """When a caller with a lease last left, with the lock or without it."""
         self._waiters: dict[_Waiter, None] = {}
@@ -69,6 +69,9 @@ class Admission:
         waiter = _Waiter(begin, self.loop.time())
         self._waiters[waiter] = None
         was_deferred = len(self._waiters) > self._capacity
+        if len(self._blocked) >= self._capacity:
+            # No join is in flight whose outcome would reveal an outage, so assume there is none.
+            self._reachable_at = waiter.arrived_at
         try:
             while True:
                 await self._wait_for_turn(waiter)
@@ -92,7 +95,7 @@ class Admission:
                         raise
                 else:
                     self._capacity = min(self._capacity + 1, self._capacity_max)
-                    self._responded_at = self._leased_at = self.loop.time()
+                    self._reachable_at = self._leased_at = self.loop.time()
                     return result
                 # `LimitExceeded` may be due to the leases and watches of this object's other
                 # callers, which will free them. Instead of failing, wait and admit only one caller
@@ -129,7 +132,7 @@ class Admission:
         waiter.begin()
         if not self._blocked:
             self._begin_deferred()
-        self._responded_at = self.loop.time()
+        self._reachable_at = self.loop.time()
         self._blocked.add(waiter)
 
     def _deferred(self) -> list[_Waiter]:
@@ -141,7 +144,7 @@ class Admission:
 
     def _waits_out_outage(self, waiter: _Waiter) -> bool:
         """Return whether `waiter` would still have a lease if it had not been deferred."""
-        if waiter.arrived_at > self._responded_at:  # it may have arrived during the outage
+        if waiter.arrived_at > self._reachable_at:  # it may have arrived during the outage
             return False
         return bool(self._blocked) or self.loop.time() < self._leased_at + self._ttl
 

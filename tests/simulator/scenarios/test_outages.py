@@ -392,14 +392,15 @@ def test_polling_a_lock_on_a_hung_cluster_raises_unavailable() -> None:
         setup.enter(program).start()
 
 
-@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize(("is_shared", "gap"), [(False, 0), (True, 0), (True, 0.03)])
 @pytest.mark.parametrize(
     ("timeout", "outage", "expected"),
     [(None, 7, type(None)), (2, 7, Locked), (None, 45, Unavailable)],
 )
-def test_all_waiters_get_the_same_result_in_an_outage(is_shared, timeout, outage, expected) -> None:
+def test_all_waiters_get_the_same_result_in_an_outage(is_shared, gap, timeout, outage, expected):
     async def program(process: Process) -> None:
-        async def wait() -> None:
+        async def wait(delay: float) -> None:
+            await asyncio.sleep(delay)
             async with shared if is_shared else kv.lock("job", ttl=30, timeout=timeout):
                 pass
 
@@ -407,7 +408,7 @@ def test_all_waiters_get_the_same_result_in_an_outage(is_shared, timeout, outage
         async with process.client(timeout=5) as kv:
             shared = kv.lock("job", ttl=30, timeout=timeout)
             async with kv.lock("job", ttl=600):
-                first, *others = [asyncio.create_task(wait()) for _ in range(20)]
+                first, *others = [asyncio.create_task(wait(number * gap)) for number in range(20)]
                 await asyncio.sleep(1)
                 node.pause()
                 first.cancel()  # admits a deferred waiter
