@@ -198,17 +198,8 @@ class DoubleBarrier:
         # After a long outage, the cluster still has the key, which must not complete a round.
         contender.on_loss(lambda _reason: contender.abandon())
         try:
-            async with aclosing(mirrored(self._client, self._prefix)) as states:
-                async for state in states:
-                    # The key has received a round number, or it was deleted.
-                    if state.get(contender.key) != b"":
-                        break
-                    parties = complete(state, contender.key, self._parties)
-                    if parties:
-                        await self._admit(parties, contender)
-                    else:
-                        begin()
-            if contender.key not in state:
+            number = await self._wait_for_round(contender, begin)
+            if number is None:
                 contender.lose()
                 return  # the caller registers again
             if not contender.is_held:
@@ -217,29 +208,46 @@ class DoubleBarrier:
             contender.abandon()
             raise
         self._contender = contender
-        self._round = state[contender.key]
+        self._round = number
         contender.on_loss(self._guard.reset(contender.loss))
 
-    async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Start a round by writing its number to the keys `parties`."""
+    async def _wait_for_round(self, contender: Contender, begin: Begin) -> bytes | None:
+        """Return the number of the round of `contender`, or None if its key is deleted."""
+        async with aclosing(mirrored(self._client, self._prefix, on_outage=begin)) as states:
+            while True:
+                state = await anext(states)
+                if (number := state.get(contender.key)) != b"":
+                    return number
+                parties = complete(state, contender.key, self._parties)
+                if parties and (number := await self._admit(parties, contender, begin)):
+                    return number
+                begin()
+
+    async def _admit(
+        self, parties: list[bytes], contender: Contender, begin: Begin
+    ) -> bytes | None:
+        """Start a round by writing its number to the keys `parties`. Return it on success."""
+        number = b"%x" % contender.token  # the token is unique
         batch = CommandBatch()
         txn = batch.submissions.add().txn
         for key in parties:
             txn.compares.add(key=key, version=1)  # the key exists and has no round number yet
             put = txn.success.add().put
             put.key = key
-            put.value = b"%x" % contender.token  # the token is unique, so it can number the round
+            put.value = number
             put.ignore_lease = True
 
-        async def write() -> None:
+        async def write() -> bytes | None:
             try:
-                await self._client.caller.command_on(self._prefix, batch, TXN, None)
-            except UnknownOutcome as error:
+                result = await self._client.caller.command_on(self._prefix, batch, TXN, None)
+            except (Unavailable, DeadlineExceeded, UnknownOutcome) as error:
+                begin()
                 raise Unavailable(str(error)) from error
+            return number if result.succeeded else None
 
         # The other clients would wait forever without this write, so retry it for as long as this
         # client's lease is valid. The write is idempotent.
-        await while_held(contender, write)
+        return await while_held(contender, write)
 
     async def __aexit__(
         self,
@@ -262,7 +270,7 @@ class DoubleBarrier:
             wait_timeout(
                 self._timeout, DeadlineExceeded, f"other parties stayed in {self._name!r}"
             ) as timer,
-            aclosing(mirrored(self._client, self._prefix)) as states,
+            aclosing(mirrored(self._client, self._prefix, on_outage=timer.begin)) as states,
         ):
             async for state in states:
                 if self._round not in state.values():

@@ -1,7 +1,7 @@
 """Read and watch a small range of keys in one partition, such as the wait queue of a lock."""
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -71,7 +71,12 @@ async def _read(
 
 
 async def mirrored(
-    client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, ignores_locks: bool = False
+    client: RecipeClient,
+    prefix: RecipeKey,
+    *,
+    limit: int = 0,
+    ignores_locks: bool = False,
+    on_outage: Callable[[], None] | None = None,
 ) -> AsyncGenerator[Mirror, None]:
     """Yield a dict of the keys and values under `prefix`, initially and after each change.
 
@@ -81,8 +86,16 @@ async def mirrored(
 
     If `limit` is not 0, at most `limit` keys are read, so a dict of that size may be incomplete.
     The caller must close the iterator, so that the watch ends.
+
+    Only the first read can fail in an outage. With `on_outage`, call that and keep trying instead.
     """
-    mirror = await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
+    try:
+        mirror = await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
+    except (Unavailable, DeadlineExceeded):
+        if on_outage is None:
+            raise
+        on_outage()
+        mirror = await _reread(client, prefix, limit, ignores_locks)
     while True:
         yield mirror
         with suppress(Compacted):

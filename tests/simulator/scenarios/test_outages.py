@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 import click
 import pytest
 
-from kvorum import KvorumError, Locked, Unavailable
+from kvorum import DeadlineExceeded, KvorumError, Locked, Unavailable
 from kvorum._core import directory
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
@@ -487,3 +487,32 @@ def test_deferred_waiter_outlasts_the_admitted_ones_that_time_out_in_an_outage()
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+@pytest.mark.parametrize("timeout", [None, 1])
+def test_registered_party_waits_until_its_timeout_whenever_an_outage_begins(timeout) -> None:
+    outcomes = []
+
+    async def program(process: Process) -> None:
+        async def step(name: str) -> None:
+            async with kv.double_barrier(name, parties=1, ttl=60, timeout=timeout):
+                pass
+
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=0.5) as kv:
+            for milliseconds in range(0, 100, 7):
+                await step("connect")
+                party = asyncio.create_task(step(f"step-{milliseconds}"))
+                await asyncio.sleep(milliseconds / 1000)
+                node.pause()
+                await asyncio.sleep(3)
+                assert party.done() or timeout is None
+                node.resume()
+                (outcome,) = await asyncio.gather(party, return_exceptions=True)
+                if "could not register" not in str(outcome):
+                    outcomes.append(type(outcome))
+                await asyncio.sleep(1)
+
+    with quiet_cluster(nodes=1, config=Config(), delay_min=5 * MILLISECOND) as setup:
+        setup.enter(program).start()
+    assert set(outcomes) == ({type(None), DeadlineExceeded} if timeout else {type(None)})
