@@ -20,6 +20,10 @@ IN_FLIGHT_MAX = 100
 """Retries wait while this many revocations are in flight. Each failed acquisition adds a
 revocation, so a long outage could otherwise exhaust the client's limit of pending calls.
 """
+BACKLOG = 1000
+"""The first revocations of an outage are retried until it ends, because their grants may have
+reached a node that applies them only then.
+"""
 
 
 class _Revocation(NamedTuple):
@@ -44,8 +48,11 @@ class Revocations:
         """Revoke `lease`, even if it is unknown whether its grant succeeded.
 
         Return the future of the first attempt, or None if that cannot be sent. Limit
-        `retry_seconds` after a failed grant, because an outage can cause any number of those.
+        `retry_seconds` after a failed grant, because an outage can cause any number of those. The
+        limit applies only while `BACKLOG` revocations are pending.
         """
+        if len(self._in_flight) + len(self._failed) < BACKLOG:
+            retry_seconds = math.inf
         retry_until = self._caller.environment.clock() + retry_seconds
         return self._send(_Revocation(group, lease, retry_until, self._caller.connections))
 

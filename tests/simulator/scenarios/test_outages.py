@@ -516,3 +516,22 @@ def test_registered_party_waits_until_its_timeout_whenever_an_outage_begins(time
     with quiet_cluster(nodes=1, config=Config(), delay_min=5 * MILLISECOND) as setup:
         setup.enter(program).start()
     assert set(outcomes) == ({type(None), DeadlineExceeded} if timeout else {type(None)})
+
+
+def test_join_whose_response_is_lost_in_a_long_outage_is_undone() -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=1) as kv:
+            await kv.put("key", "connects")
+            joining = asyncio.create_task(kv.lock("job", ttl=10).acquire())
+            await asyncio.sleep(0.02)  # the node is syncing the entry
+            node.crash(power_loss=False)
+            with pytest.raises(Unavailable):
+                await joining
+            await asyncio.sleep(30)
+            node.start()
+            await asyncio.sleep(4)
+            assert not await kv.lock("job").locked()
+
+    with quiet_cluster(nodes=1, config=Config(), sync_mean=100 * MILLISECOND) as setup:
+        setup.enter(program).start()
