@@ -535,3 +535,17 @@ def test_join_whose_response_is_lost_in_a_long_outage_is_undone() -> None:
 
     with quiet_cluster(nodes=1, config=Config(), sync_mean=100 * MILLISECOND) as setup:
         setup.enter(program).start()
+
+
+def test_acquisition_that_must_open_a_session_on_a_hung_cluster_raises_unavailable() -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=0.3) as kv:
+            await kv.get("key")  # connects, but needs no session
+            node.pause()
+            with pytest.raises(Unavailable):
+                await kv.lock("job").acquire()
+            node.resume()
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
