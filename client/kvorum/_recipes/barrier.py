@@ -212,10 +212,18 @@ class DoubleBarrier:
         contender.on_loss(self._guard.reset(contender.loss))
 
     async def _wait_for_round(self, contender: Contender, begin: Begin) -> bytes | None:
-        """Return the number of the round of `contender`, or None if its key is deleted."""
+        """Return the number of the round of `contender`, or None if its key is deleted first."""
+        state = None
         async with aclosing(mirrored(self._client, self._prefix, on_outage=begin)) as states:
             while True:
-                state = await anext(states)
+                previous, state = state, await anext(states)
+                if state is not previous and contender.key not in state:
+                    # A new read does not show whether the key had a round number. If it had one,
+                    # registering again would leave this party one round behind the others.
+                    raise LeaseLost(
+                        f"the lease expired while entering the barrier {self._name!r}, and the "
+                        "other parties may have continued"
+                    )
                 if (number := state.get(contender.key)) != b"":
                     return number
                 parties = complete(state, contender.key, self._parties)
