@@ -133,7 +133,7 @@ class Lease:
         """Stop accepting keys, and return the parts. The caller must revoke them."""
         self._is_open = False
         while self._unconfirmed:
-            self._leases.revocations.start(self._unconfirmed.pop(), self._id, self.ttl)
+            self._leases.revocations.start(self._unconfirmed.pop(), self._id, is_confirmed=False)
         parts, self._parts = self._parts, {}
         return list(parts.values())
 
@@ -218,7 +218,7 @@ class Lease:
             )
         finally:
             if self._has_ended(lease_id):  # the lease ended while its grant was in flight
-                leases.revocations.start(group, lease_id, self.ttl)
+                leases.revocations.start(group, lease_id, is_confirmed=is_granted)
         if self._has_ended(lease_id):
             return
         leases.check_open()

@@ -5,8 +5,6 @@ change would stay taken for its whole TTL.
 """
 
 import asyncio
-import math
-from collections import deque
 from typing import NamedTuple
 
 from kvorum._core.results import LEASE_REVOKE
@@ -16,20 +14,18 @@ from kvorum._io.connections import Connections
 from kvorum_proto.command_pb2 import LeaseRevokeResult, Submission
 
 RETRY_SECONDS = 0.1
-IN_FLIGHT_MAX = 100
-"""Retries wait while this many revocations are in flight. Each failed acquisition adds a
-revocation, so a long outage could otherwise exhaust the client's limit of pending calls.
-"""
-BACKLOG = 1000
-"""The first revocations of an outage are retried until it ends, because their grants may have
-reached a node that applies them only then.
+PENDING_MAX = 1000
+"""Beyond this many pending revocations, that of an unconfirmed grant gets only one attempt.
+
+Each cancelled acquisition adds one, so a long outage could otherwise exhaust the client's limit of
+pending calls. The earliest grants are the most likely to have reached a node.
 """
 
 
 class _Revocation(NamedTuple):
     group: int
     lease: int
-    retry_until: float
+    is_retried: bool
     connections: Connections
     """Identifies the lease's cluster, because a test can redirect the client to another one."""
 
@@ -38,23 +34,19 @@ class Revocations:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         self._in_flight: dict[asyncio.Future[LeaseRevokeResult], _Revocation] = {}
-        self._failed: deque[_Revocation] = deque()
+        self._failed: list[_Revocation] = []
         self._timer_loop: asyncio.AbstractEventLoop | None = None
         """The event loop in which a retry is scheduled, if there is one."""
 
     def start(
-        self, group: int, lease: int, retry_seconds: float = math.inf
+        self, group: int, lease: int, *, is_confirmed: bool = True
     ) -> "asyncio.Future[LeaseRevokeResult] | None":
-        """Revoke `lease`, even if it is unknown whether its grant succeeded.
+        """Revoke `lease`. `is_confirmed` is false if its grant may not have been applied.
 
-        Return the future of the first attempt, or None if that cannot be sent. Limit
-        `retry_seconds` after a failed grant, because an outage can cause any number of those. The
-        limit applies only while `BACKLOG` revocations are pending.
+        Return the future of the first attempt, or None if that cannot be sent.
         """
-        if len(self._in_flight) + len(self._failed) < BACKLOG:
-            retry_seconds = math.inf
-        retry_until = self._caller.environment.clock() + retry_seconds
-        return self._send(_Revocation(group, lease, retry_until, self._caller.connections))
+        is_retried = is_confirmed or len(self._in_flight) + len(self._failed) < PENDING_MAX
+        return self._send(_Revocation(group, lease, is_retried, self._caller.connections))
 
     def resume(self) -> None:
         """Resend the requests that were in flight when the previous event loop was closed."""
@@ -65,15 +57,9 @@ class Revocations:
         self._set_timer()
 
     def retry(self) -> None:
-        now = self._caller.environment.clock()
-        for _ in range(len(self._failed)):  # `_send` may append
-            revocation = self._failed[0]
-            if now > revocation.retry_until:
-                self._failed.popleft()
-            elif len(self._in_flight) < IN_FLIGHT_MAX:
-                self._send(self._failed.popleft())
-            else:
-                break
+        failed, self._failed = self._failed, []
+        for revocation in failed:
+            self._send(revocation)
 
     def _send(self, revocation: _Revocation) -> "asyncio.Future[LeaseRevokeResult] | None":
         caller = self._caller
@@ -98,7 +84,7 @@ class Revocations:
             self._retry_later(revocation)
 
     def _retry_later(self, revocation: _Revocation) -> None:
-        if revocation.connections.unusable is None:
+        if revocation.is_retried and revocation.connections.unusable is None:
             self._failed.append(revocation)
             self._set_timer()
 

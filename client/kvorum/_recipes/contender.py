@@ -219,8 +219,8 @@ async def send_grant(
     The failure branch may be another such txn. Start renewing the lease, and return the contender
     and the results that precede the grant.
 
-    If the request fails or is cancelled, call `undo` and revoke the lease, because the txn may have
-    been applied. An unknown outcome is raised as `Unavailable`.
+    After a failure or cancellation, call `undo` and revoke the lease if the txn may have been
+    applied. An unknown outcome is raised as `Unavailable`.
     """
     caller = leases.caller
     group = (await caller.table("txn", None)).group_of(prefix)
@@ -234,10 +234,12 @@ async def send_grant(
         response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
         since = await leases.renew_if_late(group, lease, ttl=ttl_ms / 1000, since=since)
         leases.check_open()
+    except (Unavailable, DeadlineExceeded):  # the txn was not applied
+        raise
     except BaseException as error:
         if undo is not None:
             undo()
-        leases.revocations.start(group, lease, ttl_ms / 1000)
+        leases.revocations.start(group, lease, is_confirmed=False)
         if isinstance(error, UnknownOutcome):
             raise Unavailable(
                 "could not register this client with the lock, queue or other coordination "

@@ -84,9 +84,7 @@ class Claims:
         if taken is not None and not taken.contender.is_held:  # another consumer may get the job
             kept_lease = taken.contender.kept_lease
             self._withdraw([taken.job], kept_lease.lease)
-            self._client.leases.revocations.start(
-                kept_lease.group, kept_lease.lease, kept_lease.ttl
-            )
+            self._client.leases.revocations.start(kept_lease.group, kept_lease.lease)
             return None
         return taken
 

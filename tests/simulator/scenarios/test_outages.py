@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 import click
 import pytest
 
-from kvorum import DeadlineExceeded, KvorumError, Locked, Unavailable
+from kvorum import DeadlineExceeded, KvorumError, LeaseLost, Locked, Unavailable
 from kvorum._core import directory
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
@@ -549,3 +549,42 @@ def test_acquisition_that_must_open_a_session_on_a_hung_cluster_raises_unavailab
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+def test_release_in_an_outage_does_not_wait_behind_cancelled_acquisitions() -> None:
+    async def program(process: Process) -> None:
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=2) as kv:
+            async with kv.lock("job", ttl=60):
+                node.crash(power_loss=False)
+                calls = asyncio.gather(*(kv.lock("other").acquire() for _ in range(900)))
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(calls, 0.1)
+            node.start()
+            await kv.put("key", "the node is back", timeout=10)
+            await asyncio.sleep(0.3)
+            assert not await kv.lock("job").locked()
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
+
+
+def test_party_that_misses_its_round_before_its_first_read_raises_lease_lost() -> None:
+    async def stalled(process: Process) -> None:
+        async with process.client() as kv:
+            with pytest.raises(LeaseLost):
+                async with kv.double_barrier("step", parties=2, ttl=2, timeout=10):
+                    pass
+
+    async def peer(process: Process) -> None:
+        while not setup.recipe_keys():
+            await asyncio.sleep(0.001)
+        first.pause()
+        async with process.client() as kv, kv.double_barrier("step", parties=2):
+            pass
+        first.resume()
+
+    with quiet_cluster(delay_min=5 * MILLISECOND) as setup:
+        first = setup.enter(stalled)
+        first.start()
+        setup.enter(peer).start()
