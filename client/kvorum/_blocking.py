@@ -227,7 +227,7 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
             if not (pending.is_over or self._thread.is_closed):
                 try:
                     # Post first, because a second signal can raise an exception after any call.
-                    self._thread.posted.put(pending.begin)
+                    self._thread.posted.put(pending.interrupt_release)
                     with suppress(KvorumError, RuntimeError):  # `failure` is raised instead
                         self._thread.wait(pending)
                 finally:

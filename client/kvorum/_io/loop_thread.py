@@ -68,6 +68,8 @@ class LoopCall(Generic[T]):
         """The callbacks for the waiting thread. None only wakes that thread."""
         self._task: asyncio.Task[T] | None = None
         self._is_abandoned = False
+        self._is_interrupted = False
+        self._has_released = False
         self._start_error: Exception | None = None
 
     def fail(self, error: Exception) -> None:
@@ -102,6 +104,18 @@ class LoopCall(Generic[T]):
             self._task.cancel()  # if the task has just succeeded, `_end` still runs `undo`
         else:
             self._run_undo()
+
+    def interrupt_release(self) -> None:
+        """Run `work`, which releases a resource, but cancel what follows `mark_released`."""
+        self._is_interrupted = True
+        self.begin()
+        if self._has_released:
+            self.abandon()
+
+    def mark_released(self) -> None:
+        self._has_released = True
+        if self._is_interrupted:
+            self.abandon()
 
     def _end(self, task: asyncio.Task[T]) -> None:
         self.loop.calls.discard(task)
@@ -160,6 +174,12 @@ _current_call: contextvars.ContextVar[LoopCall[Any]] = contextvars.ContextVar(
 def is_for_thread() -> bool:
     """Return whether the current coroutine was started by a method of the blocking `Client`."""
     return _current_call.get(None) is not None
+
+
+def mark_released() -> None:
+    """Let an interrupt cancel the rest of a blocking exit, which has released its resource."""
+    if call := _current_call.get(None):
+        call.mark_released()
 
 
 @contextmanager

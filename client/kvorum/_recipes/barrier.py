@@ -27,6 +27,7 @@ from kvorum._errors import (
     Unavailable,
     UnknownOutcome,
 )
+from kvorum._io.loop_thread import mark_released
 from kvorum._io.tracing import traced
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.reentry_check import ReentryCheck
@@ -271,6 +272,7 @@ class DoubleBarrier:
         if failure is not None:
             raise failure from error
         if error is None:
+            mark_released()
             await self._until_all_have_left()
 
     async def _until_all_have_left(self) -> None:

@@ -154,3 +154,21 @@ def test_barriers_work_with_the_blocking_client(cluster: Cluster) -> None:
             kv.double_barrier("threads", parties=PARTIES_MAX + 1)
         with kv.double_barrier("again", parties=1), pytest.raises(DeadlineExceeded):
             kv.double_barrier("again", parties=2, timeout=0.1).__enter__()
+
+
+INTERRUPTED_PARTY = """
+import signal
+signal.signal(signal.SIGALRM, signal.default_int_handler)
+try:
+    with kv.double_barrier("interrupted", parties=2, ttl=600):
+        signal.setitimer(signal.ITIMER_REAL, DELAY)
+except KeyboardInterrupt:
+    print("interrupted", flush=True)
+"""
+
+
+@pytest.mark.parametrize("delay", ["0.0005", "0.5"], ids=["leaving", "waiting"])
+async def test_one_signal_ends_the_exit_of_a_blocking_party(cluster, kv, delay) -> None:
+    with Program(cluster, INTERRUPTED_PARTY.replace("DELAY", delay)) as party:
+        async with kv.double_barrier("interrupted", parties=2, timeout=30):
+            assert await party.line() == "interrupted"
