@@ -56,7 +56,7 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
 VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/test_closed_connections.py \
   tests/integration/coordination/test_lock_owners.py tests/integration/coordination/test_transaction_threads.py
 
-WORKERS   ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_ONLN) / 2)))
+WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 ARGS      ?=
 CONSENSUS ?=
 SEEDS     ?= 200
@@ -212,7 +212,7 @@ simulations: $(INSTALLED) build ## Run the simulator's scenarios on the compiled
 
 # These tests wait much of the time, so they get more workers than there are cores.
 .PHONY: clusters
-clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compiled nodes (WORKERS=3)
+clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
 	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) \
 	  $(addprefix --ignore ,$(CORE_TESTS) $(FLOOD_TESTS)) $(ARGS)
 

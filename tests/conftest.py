@@ -62,6 +62,11 @@ LONGEST_FILES = (
     "tests/integration/cli/test_bench.py",
     "tests/deploy/test_prometheus.py",
     "tests/soak/test_soak.py",
+    "tests/integration/recovery/test_salvage.py",
+    "docs/examples/test_shop.py",
+    "tests/unit/cli/test_cli_held_command.py",
+    "tests/deploy/test_kubernetes.py",
+    "tests/deploy/test_control_plane.py",
 )
 """The files that start first, so that no worker finishes long after the others."""
 
