@@ -53,6 +53,8 @@ class Retries:
         self._started_at = asyncio.get_running_loop().time()
         self._reservation: Reservation | None = None
         self._hold_seconds = 0.0
+        self._longest_seconds = 0.0
+        """The duration of the longest attempt. The last one may have repeated only the commit."""
         self._work_seconds = math.inf
         """The shortest time that an attempt has taken before its commit."""
 
@@ -79,6 +81,7 @@ class Retries:
         """
         loop = asyncio.get_running_loop()
         elapsed = loop.time() - self._started_at
+        self._longest_seconds = max(self._longest_seconds, elapsed)
         self._failures += 1
         if self._may_reserve and isinstance(error, Locked) and error._has_yielded:
             # Other requests are in the leader's lock queue already, and more random attempts would
@@ -86,13 +89,13 @@ class Retries:
             self._failures = max(self._failures, RANDOM_RETRIES + 1)
         if self._reservation is not None and elapsed > self._hold_seconds:
             self._overruns += 1
-        if not await self._reserve(parts, elapsed):
+        if not await self._reserve(parts):
             self.close()
             await self._caller.back_off(self._failures, self.budget.last_start - loop.time())
         self._started_at = loop.time()
         return not self.budget.is_exhausted
 
-    async def _reserve(self, parts: Mapping[int, TransactionPart], elapsed: float) -> bool:
+    async def _reserve(self, parts: Mapping[int, TransactionPart]) -> bool:
         # A retry without a reservation can succeed even while other clients keep reserving the
         # keys, because the leader admits previously rejected requests between two reservations.
         random_retries = RANDOM_RETRIES if self._may_reserve else RANDOM_RETRIES_OF_READS
@@ -104,7 +107,7 @@ class Retries:
             self._reservation = Reservation(self._caller, parts)
             self._mismatches = 0
         assert self._reservation is not None
-        self._hold_seconds = hold_seconds_for(2 * elapsed)  # the next attempt may be slower
+        self._hold_seconds = hold_seconds_for(2 * self._longest_seconds)  # the next may be slower
         return await self._reservation.acquire(self._hold_seconds, self._last_useful_turn())
 
     def _last_useful_turn(self) -> float:

@@ -758,7 +758,7 @@ class Transaction:
                 # change those that were read. Retrying only the commit is then futile, so let
                 # `run_transaction` rerun the whole transaction.
                 must_read_again = (
-                    self._is_repeated and self._parts.has_writes and self._parts.has_reads
+                    self._is_repeated and self._parts.has_writes and self._parts.has_observed
                 )
                 if must_read_again or not isinstance(error, Locked):
                     raise

@@ -17,6 +17,7 @@ from kvorum._transactions.round import send_round
 from kvorum_proto.command_pb2 import Prepare, Submission, TransactionPart
 from kvorum_server.config import Config
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_processes
+from tests.simulator.world.scheduler import MILLISECOND
 
 LAN = {"nodes": 3, "replicas": 3, "config": Config(), "encode_frames": 0.0}
 
@@ -297,3 +298,34 @@ def test_quick_update_keeps_its_turn_between_slow_ones():
             assert (await kv.get("hot")).value == b"abc"
 
     run_processes(program, config=Config())
+
+
+@pytest.mark.parametrize("writes", [True, False])
+def test_slow_scan_gets_a_reservation_that_covers_its_function(writes):
+    async def transfer(t):
+        for key in "abcd":
+            t.increment(key)
+
+    async def report(t):
+        assert len([item async for item in t.scan("a", "e")]) == 4
+        await asyncio.sleep(1)
+        if writes:
+            t.put("total", "")
+
+    async def program(process):
+        async def repeat(call, pause):
+            while not reporting.done():
+                await call()
+                await asyncio.sleep(pause)
+
+        async with process.client(timeout=30) as kv:
+            await kv.run_transaction(transfer)
+            reporting = asyncio.create_task(kv.run_transaction(report, attempts_max=4))
+            await asyncio.gather(
+                repeat(lambda: kv.run_transaction(transfer), 0),
+                repeat(lambda: kv.run_transaction(transfer), 0),
+                repeat(lambda: kv.increment("a"), 0.2),
+            )
+            await reporting
+
+    run_processes(program, config=Config(), partitions=3, delay_min=25 * MILLISECOND)
