@@ -756,9 +756,9 @@ class Transaction:
                 await self._check_fences()  # a node reports a lost hold as a conflict
                 # After `Locked`, the transaction that has locked the keys is probably about to
                 # change those that were read. Retrying only the commit is then futile, so let
-                # `run_transaction` rerun the whole transaction.
+                # `run_transaction` rerun the whole transaction. Scanned ranges often stay valid.
                 must_read_again = (
-                    self._is_repeated and self._parts.has_writes and self._parts.has_observed
+                    self._is_repeated and self._parts.has_writes and self._parts.has_reads
                 )
                 if must_read_again or not isinstance(error, Locked):
                     raise

@@ -329,3 +329,20 @@ def test_slow_scan_gets_a_reservation_that_covers_its_function(writes):
             await reporting
 
     run_processes(program, config=Config(), partitions=3, delay_min=25 * MILLISECOND)
+
+
+def test_function_whose_scans_stay_valid_runs_once_despite_contended_writes():
+    runs = []
+
+    async def order(t):
+        runs.append([item async for item in t.scan(prefix="prices/")])
+        await asyncio.sleep(0.5)
+        for key in "abcd":
+            t.increment(key)
+
+    async def program(process):
+        async with process.client(timeout=5) as kv:
+            await asyncio.gather(*(kv.run_transaction(order) for _ in range(12)))
+
+    run_processes(program, config=Config(), partitions=3, delay_min=5 * MILLISECOND)
+    assert len(runs) == 12
