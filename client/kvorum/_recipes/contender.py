@@ -202,7 +202,10 @@ async def contend(
     put.value = value
     put.lease = lease
     put.sequential = True
-    contender, _ = await send_grant(leases, prefix, batch, lease, ttl_ms)
+    try:
+        contender, _ = await send_grant(leases, prefix, batch, lease, ttl_ms)
+    except DeadlineExceeded as error:  # the application would take it for the end of its wait
+        raise _not_registered(error) from error
     return contender
 
 
@@ -241,10 +244,7 @@ async def send_grant(
             undo()
         leases.revocations.start(group, lease, is_confirmed=False)
         if isinstance(error, UnknownOutcome):
-            raise Unavailable(
-                "could not register this client with the lock, queue or other coordination "
-                f"object, because the registration request failed: {error}"
-            ) from error
+            raise _not_registered(error) from error
         raise
     finally:
         connections.registrations.discard(registration)
@@ -256,6 +256,13 @@ async def send_grant(
     *seen, _, written = response.results
     keep = partial(leases.keep, group, lease, ttl=ttl_ms / 1000, since=since)
     return Contender(leases, written.put, [result.range for result in seen], keep), seen
+
+
+def _not_registered(error: Exception) -> Unavailable:
+    return Unavailable(
+        "could not register this client with the lock, queue or other coordination object, "
+        f"because the registration request failed: {error}"
+    )
 
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:

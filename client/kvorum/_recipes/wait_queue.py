@@ -132,12 +132,9 @@ class WaitQueue:
         unless = () if begin else self.excluded_by
         reads = [] if unless else self._newest(self._watched_max)
         while True:
-            try:
-                contender = await contend(
-                    leases, self.prefix, ttl_ms=ttl_ms, value=value, reads=reads, unless=unless
-                )
-            except DeadlineExceeded as error:  # such as while the client opens its session
-                raise Unavailable(f"could not join the queue of waiters: {error}") from error
+            contender = await contend(
+                leases, self.prefix, ttl_ms=ttl_ms, value=value, reads=reads, unless=unless
+            )
             try:
                 ahead = self._ahead(contender.seen)
                 if len(ahead) >= self._capacity:

@@ -537,14 +537,24 @@ def test_join_whose_response_is_lost_in_a_long_outage_is_undone() -> None:
         setup.enter(program).start()
 
 
-def test_acquisition_that_must_open_a_session_on_a_hung_cluster_raises_unavailable() -> None:
+BLOCKS = {
+    "lock": lambda kv: kv.lock("job"),
+    "barrier": lambda kv: kv.double_barrier("step", parties=2),
+    "party": lambda kv: kv.party("workers").join(),
+    "take": lambda kv: kv.queue("jobs").take(timeout=60),
+}
+
+
+@pytest.mark.parametrize("name", BLOCKS)
+def test_block_that_must_open_a_session_on_a_hung_cluster_raises_unavailable(name: str) -> None:
     async def program(process: Process) -> None:
         (node,) = setup.cluster.nodes
-        async with process.client(timeout=0.3) as kv:
+        async with process.client(timeout=0.2) as kv:
             await kv.get("key")  # connects, but needs no session
             node.pause()
             with pytest.raises(Unavailable):
-                await kv.lock("job").acquire()
+                async with BLOCKS[name](kv):
+                    pass
             node.resume()
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
