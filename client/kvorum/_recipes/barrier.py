@@ -236,6 +236,8 @@ class DoubleBarrier:
         self, parties: list[bytes], contender: Contender, begin: Begin
     ) -> bytes | None:
         """Start a round by writing its number to the keys `parties`. Return it on success."""
+        # One of `parties` may be a key that this client abandoned in an outage. Delete it first.
+        self._client.leases.revocations.retry()
         number = b"%x" % contender.token  # the token is unique
         batch = CommandBatch()
         txn = batch.submissions.add().txn

@@ -9,6 +9,7 @@ import pytest
 
 from kvorum import DeadlineExceeded, KvorumError, LeaseLost, Locked, Unavailable
 from kvorum._core import directory
+from kvorum._kv import revocations
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
 from kvorum_server.config import Config
@@ -598,3 +599,25 @@ def test_party_that_misses_its_round_before_its_first_read_raises_lease_lost() -
         first = setup.enter(stalled)
         first.start()
         setup.enter(peer).start()
+
+
+def test_party_does_not_start_a_round_with_its_own_abandoned_entry(monkeypatch) -> None:
+    monkeypatch.setattr(revocations, "RETRY_SECONDS", 10)  # the node returns between two attempts
+
+    async def program(process: Process) -> None:
+        async def wait_alone() -> None:
+            with pytest.raises(DeadlineExceeded):
+                async with kv.double_barrier("step", parties=2, ttl=60, timeout=1):
+                    pass
+
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=1) as kv:
+            process.loop.call_later(0.5, lambda: node.crash(power_loss=False))
+            await wait_alone()
+            await asyncio.sleep(2)
+            node.start()
+            await kv.put("key", "the node is back", timeout=5)
+            await wait_alone()
+
+    with quiet_cluster(nodes=1, config=Config()) as setup:
+        setup.enter(program).start()
