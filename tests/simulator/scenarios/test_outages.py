@@ -608,7 +608,7 @@ def test_party_does_not_start_a_round_with_its_own_abandoned_entry(monkeypatch) 
         async def wait_alone() -> None:
             with pytest.raises(DeadlineExceeded):
                 async with kv.double_barrier("step", parties=2, ttl=60, timeout=1):
-                    pass
+                    raise AssertionError("a single party has entered")
 
         (node,) = setup.cluster.nodes
         async with process.client(timeout=1) as kv:
