@@ -10,7 +10,12 @@ from collections.abc import Callable, Iterator
 
 from kvorum._core.call import Request
 from kvorum._core.link import backoff
-from kvorum_proto.command_pb2 import Error
+from kvorum_proto.command_pb2 import LOCKED, Error
+
+LOCKED_PAUSE_MAX = 0.25
+"""After half a second without a retry, a call can lose its turn in the leader's lock queue."""
+FREQUENT_CALLS_MAX = 100
+"""Beyond this many delayed calls, the full delay applies, so that they cannot overload the node."""
 
 
 class RetryQueue:
@@ -25,10 +30,12 @@ class RetryQueue:
             return
         call.rejection = error
         wanted = error.retry_after_ms / 1000 * (1 + self._jitter())
-        pause = max(wanted, backoff(call.attempts, self._jitter()))
+        pause = backoff(call.attempts, self._jitter())
+        if error.code == LOCKED and len(self._calls) < FREQUENT_CALLS_MAX:
+            pause = min(pause, LOCKED_PAUSE_MAX)
         call.attempts += 1
         self._added += 1
-        heapq.heappush(self._calls, (now + pause, self._added, call))
+        heapq.heappush(self._calls, (now + max(wanted, pause), self._added, call))
 
     def next_at(self) -> float:
         return self._calls[0][0] if self._calls else float("inf")

@@ -115,7 +115,7 @@ class _FencedWrite:
 
     async def attempt(self, *, is_retry: bool) -> wire.Result:
         if not self._remote:
-            return await self._finish(self._start(None))
+            return await self._finish(self._start(None, may_wait=True))
         caller = self._caller
         is_old = caller.dispatcher.directory.level < FENCED_COMMANDS_LEVEL
         self._check_support(is_old)
@@ -123,11 +123,12 @@ class _FencedWrite:
             identity = await locks.acquired(self._deadline)
             if is_old:
                 return await self._commit(identity)
-            pending = self._start(identity)
             # Leaving the block ends the transaction, but a command that has to wait, for example
             # for a locked key, needs the transaction to stay pending. The first attempt assumes
             # that the command will not wait, and leaves the block before the response.
-            if is_retry or locks.writes > EARLY_END_WRITES_MAX:
+            may_wait = is_retry or locks.writes > EARLY_END_WRITES_MAX
+            pending = self._start(identity, may_wait=may_wait)
+            if may_wait:
                 return await self._finish(pending)
         return await self._finish(pending)
 
@@ -146,7 +147,9 @@ class _FencedWrite:
             "alternatively, give both a common {tag}"
         )
 
-    def _start(self, within: wire.TransactionId | None) -> Pending[wire.TxnResult]:
+    def _start(
+        self, within: wire.TransactionId | None, *, may_wait: bool
+    ) -> Pending[wire.TxnResult]:
         batch = wire.CommandBatch()
         txn = batch.submissions.add(within=within).txn
         txn.success.append(self._operation)
@@ -154,7 +157,7 @@ class _FencedWrite:
             txn.compares.append(fence._compare())
             if len(self._local) > 1:  # the failure branch then reports which fence was lost
                 txn.failure.add().txn.compares.append(fence._compare())
-        decoder = replace(TXN, request=self._arm)
+        decoder = replace(TXN, request=self._arm, waits_for_locks=may_wait)
         return self._caller.start_command(self._route, batch, decoder, self.remaining)
 
     async def _finish(self, pending: Pending[wire.TxnResult]) -> wire.Result:

@@ -346,3 +346,31 @@ def test_function_whose_scans_stay_valid_runs_once_despite_contended_writes():
 
     run_processes(program, config=Config(), partitions=3, delay_min=5 * MILLISECOND)
     assert len(runs) == 12
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_write_is_applied_before_the_next_slow_reservation(is_fenced):
+    seconds = []
+
+    async def rewrite(t):
+        await t.get_many(list("abc"))
+        await asyncio.sleep(1.5)
+        for key in "abc":
+            t.put(key, "transaction")
+
+    async def program(process):
+        async def work():
+            while len(seconds) < 36:
+                await kv.run_transaction(rewrite)
+
+        async with process.client(timeout=60) as kv, kv.lock("job") as held:
+            workers = asyncio.gather(work(), work(), work())
+            for key in "abc" * 12:
+                started_at = process.loop.time()
+                await kv.put(key, "plain", holding=held if is_fenced else None)
+                seconds.append(process.loop.time() - started_at)
+                await asyncio.sleep(0.3)
+            await workers
+
+    run_processes(program, config=Config(), partitions=2, delay_min=4 * MILLISECOND)
+    assert 1 < max(seconds) < 2
