@@ -9,6 +9,7 @@ expires or is lost in a leader change.
 """
 
 import asyncio
+import math
 from collections.abc import Mapping
 
 from kvorum._core.results import VALIDATED
@@ -17,7 +18,7 @@ from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX
 from kvorum_proto.command_pb2 import Query, TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
-from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES
+from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES, WRITE_DELAY_MS_MAX
 
 HOLD_SECONDS_MIN = 0.5
 HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
@@ -36,8 +37,15 @@ class Reservation:
         self._requested: set[int] = set()
         self._granted: set[int] = set()
         self._renewed_at = asyncio.get_running_loop().time()
+        self._acquired_at = math.inf
         self.ticket = caller.environment.randomness.randbytes(TICKET_BYTES)
         """Nodes let a transaction use the reserved keys if its id includes these bytes."""
+
+    @property
+    def admits_plain_writes(self) -> bool:
+        """Whether the reservation is too old to delay plain writes, even if it is renewed."""
+        age = asyncio.get_running_loop().time() - self._acquired_at
+        return age >= WRITE_DELAY_MS_MAX / 1000
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
         return self._parts == _keys_only(parts)
@@ -62,6 +70,7 @@ class Reservation:
                 return False
         if not await self._wait(last, hold_seconds, deadline, activate=True):
             return False
+        self._acquired_at = min(self._acquired_at, asyncio.get_running_loop().time())
         waits = (self._wait(group, hold_seconds, deadline, activate=True) for group in earlier)
         return all(await asyncio.gather(*waits))
 

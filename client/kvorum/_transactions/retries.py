@@ -8,7 +8,7 @@ import asyncio
 import math
 from collections.abc import Mapping
 
-from kvorum._errors import KvorumError, Locked
+from kvorum._errors import Conflict, KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._kv.jobs import Completion
@@ -89,6 +89,9 @@ class Retries:
             self._failures = max(self._failures, RANDOM_RETRIES + 1)
         if self._reservation is not None and elapsed > self._hold_seconds:
             self._overruns += 1
+        is_outdated = self._reservation is not None and self._reservation.admits_plain_writes
+        if is_outdated and isinstance(error, Conflict):
+            self.close()
         if not await self._reserve(parts):
             self.close()
             await self._caller.back_off(self._failures, self.budget.last_start - loop.time())

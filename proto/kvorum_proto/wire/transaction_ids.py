@@ -2,6 +2,11 @@
 
 from kvorum_proto.command_pb2 import TransactionId
 
+WRITE_DELAY_MS_MAX = 2000
+"""The longest time for which a reservation blocks plain writes. A slow transaction must not
+make them exceed the default timeout of five seconds.
+"""
+
 RESERVATION_MS_MAX = 10_000
 """How long a reservation may make other commands wait, even if its client keeps renewing it."""
 

@@ -374,3 +374,23 @@ def test_write_is_applied_before_the_next_slow_reservation(is_fenced):
 
     run_processes(program, config=Config(), partitions=2, delay_min=4 * MILLISECOND)
     assert 1 < max(seconds) < 2
+
+
+def test_reservation_that_no_longer_delays_plain_writes_is_replaced():
+    durations = [1.3, 1.3, 1.3, 2.5, 1.3]  # the fourth attempt has the first reservation
+
+    async def report(t):
+        await t.get("hot")
+        await asyncio.sleep(durations.pop(0))
+        t.put("total", "")
+
+    async def program(process):
+        async with process.client(timeout=30) as kv:
+            reporting = asyncio.create_task(kv.run_transaction(report, attempts_max=5))
+            while not reporting.done():
+                await kv.increment("hot")
+                await asyncio.sleep(0.3)
+            await reporting
+
+    run_processes(program, config=Config())
+    assert not durations

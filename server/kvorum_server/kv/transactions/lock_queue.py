@@ -36,7 +36,7 @@ from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
-from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
+from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, WRITE_DELAY_MS_MAX, ticket_of
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.commands.locks import LockTable
 from kvorum_server.kv.rejection import Rejection
@@ -54,11 +54,6 @@ WAIT_MS_MAX = 3000
 TURN_ATTEMPTS_MAX = 8
 """The retries for which a waiter that had to yield keeps its priority. The limit prevents a request
 that keeps failing from blocking the others forever.
-"""
-
-WRITE_DELAY_MS_MAX = 2000
-"""The longest time for which a reservation blocks ``PLAIN_WRITES``. A slow transaction must not
-make them exceed the default timeout of five seconds.
 """
 
 ENTRIES_MAX = 2048
