@@ -23,12 +23,13 @@ from tests.soak.size import Size
 
 NODE_PROGRAM = "tests.soak.node"
 SESSION_SECONDS = 30
+HISTORY_SECONDS = 30
 
 # With the defaults, caches and histories grow for an hour or longer, which would hide a leak.
 # With these values, they reach their limits within a minute.
 OPTIONS = (
     *("--partitions", "2", "--etcd-tag", ETCD_TAG, "--log-format", "json"),
-    *("--history-age-ms", "30000", "--session-idle-ms", str(1000 * SESSION_SECONDS)),
+    *("--session-idle-ms", str(1000 * SESSION_SECONDS)),
     *("--request-id-retention-ms", "30000", "--transaction-outcome-retention-ms", "30000"),
     *("--state-hash-interval-ms", "30000", "--log-tail-entries", "200"),
     *("--log-retention-bytes", "2MiB"),
@@ -42,7 +43,13 @@ class SoakCluster(GuardedCluster):
 
     def __init__(self, directory: Path, size: Size) -> None:
         self._size = size
-        self._node_options = (*OPTIONS, "--token-lifetime-ms", str(1000 * size.token_seconds))
+        # A Go client resumes its watch only after its login, which can take `settle_seconds`.
+        history_seconds = HISTORY_SECONDS + round(size.settle_seconds)
+        self._node_options = (
+            *OPTIONS,
+            *("--history-age-ms", str(1000 * history_seconds)),
+            *("--token-lifetime-ms", str(1000 * size.token_seconds)),
+        )
         super().__init__(directory, options=self._node_options)
         for node in self.nodes:
             node.program = NODE_PROGRAM

@@ -178,6 +178,7 @@ async def _next_value(watcher: asyncio.subprocess.Process) -> bytes:
     assert watcher.stdout is not None
     async with asyncio.timeout(2 * WAIT_TIMEOUT_SECONDS):
         lines = [(await watcher.stdout.readline()).strip() for _ in range(3)]
+    require(any(lines), "a Go watcher exited; see fleet.log for its error")
     require(lines[:2] == [b"PUT", QUIET_KEY], f"a Go watcher printed {lines}")
     return lines[2]
 
