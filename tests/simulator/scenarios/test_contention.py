@@ -348,8 +348,8 @@ def test_function_whose_scans_stay_valid_runs_once_despite_contended_writes():
     assert len(runs) == 12
 
 
-@pytest.mark.parametrize("is_fenced", [False, True])
-def test_write_is_applied_before_the_next_slow_reservation(is_fenced):
+@pytest.mark.parametrize(("is_fenced", "writers"), [(False, 1), (True, 1), (False, 4)])
+def test_write_is_applied_before_the_next_slow_reservation(is_fenced, writers):
     seconds = []
 
     async def rewrite(t):
@@ -360,17 +360,18 @@ def test_write_is_applied_before_the_next_slow_reservation(is_fenced):
 
     async def program(process):
         async def work():
-            while len(seconds) < 36:
+            while len(seconds) < 36 * writers:
                 await kv.run_transaction(rewrite)
 
-        async with process.client(timeout=60) as kv, kv.lock("job") as held:
-            workers = asyncio.gather(work(), work(), work())
+        async def write():
             for key in "abc" * 12:
                 started_at = process.loop.time()
                 await kv.put(key, "plain", holding=held if is_fenced else None)
                 seconds.append(process.loop.time() - started_at)
                 await asyncio.sleep(0.3)
-            await workers
+
+        async with process.client(timeout=60) as kv, kv.lock("job") as held:
+            await asyncio.gather(work(), work(), work(), *(write() for _ in range(writers)))
 
     run_processes(program, config=Config(), partitions=2, delay_min=4 * MILLISECOND)
     assert 1 < max(seconds) < 2

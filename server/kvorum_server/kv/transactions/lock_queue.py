@@ -51,6 +51,10 @@ WAIT_MS_MIN = 500
 WAIT_MS_MAX = 3000
 """The bounds on the time after its last attempt for which a waiter keeps its priority."""
 
+RETRY_MS_MIN = 30
+RETRY_MS_MAX = 300
+"""The bounds on the expected time between a client's attempts, which doubles with each attempt."""
+
 TURN_ATTEMPTS_MAX = 8
 """The retries for which a waiter that had to yield keeps its priority. The limit prevents a request
 that keeps failing from blocking the others forever.
@@ -88,6 +92,9 @@ class QueueEntry:
     """Whether a lock has blocked the request, so that all new conflicting locks must wait."""
     has_yielded: bool = False
     """Whether another entry of the queue has blocked the request."""
+    first_seen_at: int = 0
+    is_ending: bool = False
+    """Whether one of the writes that share the waiter has been applied."""
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
     """The id of the transaction that the waiter last tried to prepare, or empty. The commit of that
@@ -122,6 +129,12 @@ class QueueEntry:
         )
         self.seen_at = log_time
         self.until = log_time + min(duration, WAIT_MS_MAX)
+
+    def end_after_retries(self) -> None:
+        """Expire once all rejected requests that share this waiter should have been retried."""
+        pause = min(RETRY_MS_MIN + 2 * (self.seen_at - self.first_seen_at), RETRY_MS_MAX)
+        self.until = min(self.until, self.seen_at + pause)
+        self.is_ending = True
 
 
 class LockQueue:
@@ -187,6 +200,8 @@ class LockQueue:
             return
         elif entry.has_yielded and command.may_reserve:
             return  # the waiter belongs to another client, which cannot make reservations
+        elif entry.is_ending:
+            return
         elif entry.has_yielded and entry.attempts_left and not _is_final(command, decoded):
             # The keys that the request read before it had to wait may have changed, so it may need
             # several attempts. Attempts that must wait again are handled above and do not count.
@@ -196,6 +211,9 @@ class LockQueue:
             # to another group, and may have to read the keys again.
             is_prepared = command.HasField("prepare") and not decoded.HasField("error")
             entry.extend(log_time, 4 if is_prepared else 2)
+        elif entry.has_yielded and command.WhichOneof("command") in PLAIN_WRITES:
+            # Removing the waiter would let only one write per key pass between two reservations.
+            entry.end_after_retries()
         else:
             self._remove(entry)
 
@@ -205,8 +223,12 @@ class LockQueue:
         # requests for all that time, and would not release the lock any sooner.
         if self._is_blocked_by_abandoned_lock(footprint, log_time):
             return
+        entry = self._entries.get(footprint)
+        if entry is not None and entry.is_ending:  # its turn is over
+            self._remove(entry)
         entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
         if entry is not None:
+            entry.first_seen_at = entry.first_seen_at or log_time
             entry.rank = entry.rank or self._next_position()
             entry.has_yielded |= has_yielded
             entry.blocks_locks |= not has_yielded

@@ -7,7 +7,12 @@ from kvorum_proto.command_pb2 import COMMITTED, CONFLICT, LIMIT_EXCEEDED, LOCKED
 from kvorum_proto.levels import RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import Config
-from kvorum_server.kv.transactions.lock_queue import ENTRIES_MAX, WAIT_MS_MIN, WRITE_DELAY_MS_MAX
+from kvorum_server.kv.transactions.lock_queue import (
+    ENTRIES_MAX,
+    RETRY_MS_MIN,
+    WAIT_MS_MIN,
+    WRITE_DELAY_MS_MAX,
+)
 from kvorum_server.replica.batching import admit
 from tests.unit.server.kv.kv_harness import Harness
 
@@ -178,15 +183,18 @@ def test_reservations_are_granted_in_order_of_arrival(partition):
     assert [partition.reserve(name, part) for name in "cb"] == [LOCKED, 0]
 
 
-def test_plain_write_goes_before_the_next_reservation(partition):
+def test_plain_writes_go_before_the_next_reservation(partition):
     part = partition.updates(b"k")
     partition.reserve("a", part)
     partition.reserve("b", part)
-    assert partition.code(put(b"k")) == LOCKED
+    assert [partition.code(put(b"k")) for _ in range(2)] == [LOCKED, LOCKED]
     partition.submit(commit("a", part))
-    assert partition.reserve("b", part) == LOCKED
-    assert not partition.code(put(b"k"))
+    for _ in range(2):
+        assert partition.reserve("b", part) == LOCKED
+        assert not partition.code(put(b"k"))
+    partition.stamp += 2 * RETRY_MS_MIN
     assert not partition.reserve("b", part)
+    assert partition.code(put(b"k")) == LOCKED
 
 
 def test_reservation_waits_for_commands_admitted_before_it(partition):
