@@ -6,6 +6,7 @@ older *feature level*, the version of the commands that a cluster has enabled.
 
 import asyncio
 from contextlib import suppress
+from itertools import pairwise
 
 import pytest
 
@@ -395,3 +396,30 @@ def test_reservation_that_no_longer_delays_plain_writes_is_replaced():
 
     run_processes(program, config=Config())
     assert not durations
+
+
+def test_polling_with_a_compare_that_always_fails_does_not_stop_transactions():
+    committed_at = []
+
+    async def add(t):
+        await t.get_many(["leader", "total"])
+        await asyncio.sleep(0.1)
+        t.increment("total")
+
+    async def program(process):
+        async def work():
+            while len(committed_at) < 60:
+                await kv.run_transaction(add)
+                committed_at.append(process.loop.time())
+
+        async with process.client(timeout=30) as kv:
+            await kv.put("leader", "active")
+            workers = asyncio.gather(work(), work(), work())
+            while not workers.done():
+                with pytest.raises(Conflict):
+                    await kv.compare_and_set("leader", "standby", expected=None)
+                await asyncio.sleep(1)
+            await workers
+
+    run_processes(program, config=Config(), delay_min=4 * MILLISECOND)
+    assert max(later - earlier for earlier, later in pairwise(committed_at)) < 1.5

@@ -31,8 +31,9 @@ All times are log times. Below feature level 5, there are no reservations, and o
 become waiters.
 """
 
+import zlib
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
@@ -94,8 +95,10 @@ class QueueEntry:
     """Whether another entry of the queue has blocked the request."""
     first_seen_at: int = 0
     is_ending: bool = False
-    """Whether one of the writes that share the waiter has been applied."""
+    """Whether one of the writes that share the waiter has completed."""
     attempts_left: int = TURN_ATTEMPTS_MAX
+    failed_compares: dict[int, int] = field(default_factory=dict)
+    """When the compares of a txn first failed, by their checksum."""
     transaction: bytes = b""
     """The id of the transaction that the waiter last tried to prepare, or empty. The commit of that
     transaction removes this entry.
@@ -129,6 +132,16 @@ class QueueEntry:
         )
         self.seen_at = log_time
         self.until = log_time + min(duration, WAIT_MS_MAX)
+
+    def expects_retry(self, command: Submission, result: Result, log_time: int) -> bool:
+        """Record an attempt that did not have to wait, and return whether to wait for another."""
+        if not (self.has_yielded and self.attempts_left) or _is_final(command, result):
+            return False
+        if not result.HasField("txn"):
+            return True
+        # A client that reads again sends new compares. One that repeats them is only polling.
+        checksum = zlib.crc32(b"".join(one.SerializeToString() for one in command.txn.compares))
+        return log_time <= self.failed_compares.setdefault(checksum, log_time) + WAIT_MS_MIN
 
     def end_after_retries(self) -> None:
         """Expire once all rejected requests that share this waiter should have been retried."""
@@ -202,7 +215,7 @@ class LockQueue:
             return  # the waiter belongs to another client, which cannot make reservations
         elif entry.is_ending:
             return
-        elif entry.has_yielded and entry.attempts_left and not _is_final(command, decoded):
+        elif entry.expects_retry(command, decoded, log_time):
             # The keys that the request read before it had to wait may have changed, so it may need
             # several attempts. Attempts that must wait again are handled above and do not count.
             entry.attempts_left -= 1
