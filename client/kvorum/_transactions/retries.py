@@ -15,6 +15,7 @@ from kvorum._kv.jobs import Completion
 from kvorum._transactions.reservation import Reservation, hold_seconds_for
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
+from kvorum_proto.wire.transaction_ids import WRITE_DELAY_MS_MAX
 
 RANDOM_RETRIES = 2
 """The number of retries before the first reservation, which costs extra round trips."""
@@ -90,7 +91,8 @@ class Retries:
         if self._reservation is not None and elapsed > self._hold_seconds:
             self._overruns += 1
         is_outdated = self._reservation is not None and self._reservation.admits_plain_writes
-        if is_outdated and isinstance(error, Conflict):
+        can_fit = self._work_seconds < WRITE_DELAY_MS_MAX / 1000
+        if is_outdated and can_fit and isinstance(error, Conflict):
             self.close()
         if not await self._reserve(parts):
             self.close()
