@@ -52,9 +52,8 @@ WAIT_MS_MIN = 500
 WAIT_MS_MAX = 3000
 """The bounds on the time after its last attempt for which a waiter keeps its priority."""
 
-RETRY_MS_MIN = 30
 RETRY_MS_MAX = 300
-"""The bounds on the expected time between a client's attempts, which doubles with each attempt."""
+"""The longest expected time between the attempts of a plain write."""
 
 TURN_ATTEMPTS_MAX = 8
 """The retries for which a waiter that had to yield keeps its priority. The limit prevents a request
@@ -93,7 +92,8 @@ class QueueEntry:
     """Whether a lock has blocked the request, so that all new conflicting locks must wait."""
     has_yielded: bool = False
     """Whether another entry of the queue has blocked the request."""
-    first_seen_at: int = 0
+    blocked_ms: int = 0
+    """The longest time since the ``turn_at`` of a reservation that blocked an attempt."""
     is_ending: bool = False
     """Whether one of the writes that share the waiter has completed."""
     attempts_left: int = TURN_ATTEMPTS_MAX
@@ -110,6 +110,8 @@ class QueueEntry:
     ``rank``, it delays no command. It is 0 while an older reservation conflicts with this one.
     """
     activated_at: int = 0
+    turn_at: int = 0
+    """When ``barrier`` was set."""
     barrier: int | None = None
     """The last log index when this entry reached the front of the queue, or None while it is not
     there. The log must be applied up to this index before an activated reservation proceeds.
@@ -145,8 +147,9 @@ class QueueEntry:
 
     def end_after_retries(self) -> None:
         """Expire once all rejected requests that share this waiter should have been retried."""
-        pause = min(RETRY_MS_MIN + 2 * (self.seen_at - self.first_seen_at), RETRY_MS_MAX)
-        self.until = min(self.until, self.seen_at + pause)
+        # Their pauses grow with the time for which they were blocked. Only the reservation's turn
+        # counts, or this delay would lengthen the next one and throttle fast transactions.
+        self.until = min(self.until, self.seen_at + min(self.blocked_ms, RETRY_MS_MAX))
         self.is_ending = True
 
 
@@ -241,11 +244,18 @@ class LockQueue:
             self._remove(entry)
         entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
         if entry is not None:
-            entry.first_seen_at = entry.first_seen_at or log_time
+            entry.blocked_ms = max(entry.blocked_ms, self._longest_turn_ms(footprint, log_time))
             entry.rank = entry.rank or self._next_position()
             entry.has_yielded |= has_yielded
             entry.blocks_locks |= not has_yielded
             entry.extend(log_time)
+
+    def _longest_turn_ms(self, footprint: Footprint, log_time: int) -> int:
+        longest = 0
+        for entry in self._ahead(footprint, None, log_time):
+            if entry.barrier is not None and footprint.conflicts_with(entry.footprint):
+                longest = max(longest, log_time - entry.turn_at)
+        return longest
 
     def _is_blocked_by_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
         """Return whether `footprint` conflicts with an *abandoned* lock, whose client has probably
@@ -373,6 +383,7 @@ class LockQueue:
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
         """Record that `own` has reached the front of the queue."""
         own.barrier = last_index
+        own.turn_at = log_time
         for entry in self._candidates(own.footprint):
             # An expired entry stays queued for a while, and a retry by its client renews it. Reset
             # its rank, so that the renewed entry cannot overtake `own`.

@@ -9,7 +9,6 @@ from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.transactions.lock_queue import (
     ENTRIES_MAX,
-    RETRY_MS_MIN,
     WAIT_MS_MIN,
     WRITE_DELAY_MS_MAX,
 )
@@ -183,16 +182,20 @@ def test_reservations_are_granted_in_order_of_arrival(partition):
     assert [partition.reserve(name, part) for name in "cb"] == [LOCKED, 0]
 
 
-def test_plain_writes_go_before_the_next_reservation(partition):
+@pytest.mark.parametrize(("turn_ms", "delay_ms"), [(50, 50), (400, 300)])
+def test_plain_writes_go_before_the_next_reservation(partition, turn_ms, delay_ms):
     part = partition.updates(b"k")
     partition.reserve("a", part)
     partition.reserve("b", part)
+    partition.stamp += turn_ms
     assert [partition.code(put(b"k")) for _ in range(2)] == [LOCKED, LOCKED]
     partition.submit(commit("a", part))
+    assert partition.reserve("b", part) == LOCKED
+    partition.stamp += delay_ms - 20  # each entry takes 10 ms
     for _ in range(2):
         assert partition.reserve("b", part) == LOCKED
         assert not partition.code(put(b"k"))
-    partition.stamp += 2 * RETRY_MS_MIN
+    partition.stamp += 20
     assert not partition.reserve("b", part)
     assert partition.code(put(b"k")) == LOCKED
 
