@@ -26,7 +26,7 @@ SESSION_SECONDS = 30
 HISTORY_SECONDS = 30
 
 # With the defaults, caches and histories grow for an hour or longer, which would hide a leak.
-# With these values, they reach their limits within a minute.
+# With these values, they reach their limits in about a minute.
 OPTIONS = (
     *("--partitions", "2", "--etcd-tag", ETCD_TAG, "--log-format", "json"),
     *("--session-idle-ms", str(1000 * SESSION_SECONDS)),

@@ -90,6 +90,7 @@ class Retries:
             self._failures = max(self._failures, RANDOM_RETRIES + 1)
         if self._reservation is not None and elapsed > self._hold_seconds:
             self._overruns += 1
+        # Only a new reservation delays plain writes again, which is useless for longer attempts.
         is_outdated = self._reservation is not None and self._reservation.admits_plain_writes
         can_fit = self._work_seconds < WRITE_DELAY_MS_MAX / 1000
         if is_outdated and can_fit and isinstance(error, Conflict):
