@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvorum import Conflict, DeadlineExceeded, Locked
+from kvorum import Conflict, DeadlineExceeded, Locked, OutOfBounds
 from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.coordinator import may_be_prepared
 from kvorum._transactions.reservation import Reservation
@@ -398,7 +398,32 @@ def test_reservation_that_no_longer_delays_plain_writes_is_replaced():
     assert not durations
 
 
-def test_polling_with_a_compare_that_always_fails_does_not_stop_transactions():
+async def fail_same_compare(kv):
+    with pytest.raises(Conflict):
+        await kv.compare_and_set("leader", "standby", expected=None)
+
+
+async def fail_new_compare(kv):
+    with pytest.raises(Conflict):
+        await kv.compare_and_set("leader", "standby", expected=str(await kv.increment("attempts")))
+
+
+async def fail_in_another_partition(kv):
+    group_of = kv._caller.dispatcher.table.group_of
+    stock = next(key for key in "abcdefg" if group_of(key.encode()) != group_of(b"total"))
+
+    async def buy():
+        async with kv.transaction() as t:
+            await t.get(stock)
+            t.increment(stock, by=-1, minimum=0)
+            t.increment("total")
+
+    with pytest.raises(OutOfBounds):
+        await buy()
+
+
+@pytest.mark.parametrize("poll", [fail_same_compare, fail_new_compare, fail_in_another_partition])
+def test_request_that_fails_once_a_second_does_not_stop_transactions(poll):
     committed_at = []
 
     async def add(t):
@@ -416,10 +441,38 @@ def test_polling_with_a_compare_that_always_fails_does_not_stop_transactions():
             await kv.put("leader", "active")
             workers = asyncio.gather(work(), work(), work())
             while not workers.done():
-                with pytest.raises(Conflict):
-                    await kv.compare_and_set("leader", "standby", expected=None)
+                await poll(kv)
                 await asyncio.sleep(1)
             await workers
 
-    run_processes(program, config=Config(), delay_min=4 * MILLISECOND)
+    run_processes(program, partitions=2, config=Config(), delay_min=4 * MILLISECOND)
     assert max(later - earlier for earlier, later in pairwise(committed_at)) < 1.5
+
+
+@pytest.mark.parametrize("seconds", [1, 2])
+def test_slow_update_gets_its_turn_between_contended_transactions(seconds):
+    async def rewrite(t):
+        entry = await t.get("key")
+        await asyncio.sleep(0.2)
+        t.put("key", entry.value)
+
+    async def finish(_):
+        await asyncio.sleep(seconds)
+        return "done"
+
+    async def program(process):
+        async def work():
+            while not updated.is_set():
+                await kv.run_transaction(rewrite)
+
+        updated = asyncio.Event()
+        async with process.client(timeout=30) as kv:
+            await kv.put("key", "")
+            workers = asyncio.gather(work(), work(), work())
+            await asyncio.sleep(2)
+            await kv.update("key", finish, timeout=15)
+            updated.set()
+            await workers
+            assert (await kv.get("key")).value == b"done"
+
+    run_processes(program, config=Config(), delay_min=4 * MILLISECOND)

@@ -31,9 +31,8 @@ All times are log times. Below feature level 5, there are no reservations, and o
 become waiters.
 """
 
-import zlib
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
@@ -58,6 +57,11 @@ RETRY_MS_MAX = 300
 TURN_ATTEMPTS_MAX = 8
 """The retries for which a waiter that had to yield keeps its priority. The limit prevents a request
 that keeps failing from blocking the others forever.
+"""
+
+TURN_MS = 900
+"""The time after the first attempt of a waiter's turn in which further attempts extend the turn.
+A client that is still failing after that time is probably polling.
 """
 
 ENTRIES_MAX = 2048
@@ -97,8 +101,8 @@ class QueueEntry:
     is_ending: bool = False
     """Whether one of the writes that share the waiter has completed."""
     attempts_left: int = TURN_ATTEMPTS_MAX
-    failed_compares: dict[int, int] = field(default_factory=dict)
-    """When the compares of a txn first failed, by their checksum."""
+    passed_at: int = 0
+    """The time of the first attempt after the last one that had to wait, or 0."""
     transaction: bytes = b""
     """The id of the transaction that the waiter last tried to prepare, or empty. The commit of that
     transaction removes this entry.
@@ -139,11 +143,9 @@ class QueueEntry:
         """Record an attempt that did not have to wait, and return whether to wait for another."""
         if not (self.has_yielded and self.attempts_left) or _is_final(command, result):
             return False
-        if not result.HasField("txn"):
-            return True
-        # A client that reads again sends new compares. One that repeats them is only polling.
-        checksum = zlib.crc32(b"".join(one.SerializeToString() for one in command.txn.compares))
-        return log_time <= self.failed_compares.setdefault(checksum, log_time) + WAIT_MS_MIN
+        # Only an attempt ends the turn. A deadline would starve an `update` with a slow function.
+        self.passed_at = self.passed_at or log_time
+        return log_time <= self.passed_at + TURN_MS
 
     def end_after_retries(self) -> None:
         """Expire once all rejected requests that share this waiter should have been retried."""
@@ -248,6 +250,7 @@ class LockQueue:
             entry.rank = entry.rank or self._next_position()
             entry.has_yielded |= has_yielded
             entry.blocks_locks |= not has_yielded
+            entry.passed_at = 0
             entry.extend(log_time)
 
     def _longest_turn_ms(self, footprint: Footprint, log_time: int) -> int:
