@@ -1186,18 +1186,20 @@ class Validate(_message.Message):
     def __init__(self, part: _Optional[_Union[TransactionPart, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Reserve(_message.Message):
-    __slots__ = ("ticket", "part", "hold_ms", "activate", "is_renewal")
+    __slots__ = ("ticket", "part", "hold_ms", "activate", "is_renewal", "waited_ms")
     TICKET_FIELD_NUMBER: _ClassVar[int]
     PART_FIELD_NUMBER: _ClassVar[int]
     HOLD_MS_FIELD_NUMBER: _ClassVar[int]
     ACTIVATE_FIELD_NUMBER: _ClassVar[int]
     IS_RENEWAL_FIELD_NUMBER: _ClassVar[int]
+    WAITED_MS_FIELD_NUMBER: _ClassVar[int]
     ticket: bytes
     part: TransactionPart
     hold_ms: int
     activate: bool
     is_renewal: bool
-    def __init__(self, ticket: _Optional[bytes] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., hold_ms: _Optional[int] = ..., activate: bool = ..., is_renewal: bool = ...) -> None: ...
+    waited_ms: int
+    def __init__(self, ticket: _Optional[bytes] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., hold_ms: _Optional[int] = ..., activate: bool = ..., is_renewal: bool = ..., waited_ms: _Optional[int] = ...) -> None: ...
 
 class TransactionsQuery(_message.Message):
     __slots__ = ()

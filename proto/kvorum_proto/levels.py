@@ -133,6 +133,8 @@ OVERDUE_KEYS_LEVEL: Final = 8
 """A request that names a key whose TTL has passed expires that key first."""
 RANGE_DELETE_IDS_LEVEL: Final = 8
 """The history records which revisions belong to one range delete that ran in several steps."""
+RESERVATION_AGE_LEVEL: Final = 8
+"""A reservation's wait in one group counts in the queue of the next (``Reserve.waited_ms``)."""
 RETRYING_QUEUES_LEVEL: Final = 8
 """Jobs can be delayed or failed. A prepared transaction that appends to a queue no longer blocks
 other appends to that queue (``TransactionPart.shares_appends``).

@@ -17,7 +17,7 @@ from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX
 from kvorum_proto.command_pb2 import Query, TransactionPart
-from kvorum_proto.levels import RESERVATION_LEVEL
+from kvorum_proto.levels import RESERVATION_AGE_LEVEL, RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES, WRITE_DELAY_MS_MAX
 
 HOLD_SECONDS_MIN = 0.5
@@ -25,7 +25,7 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 
 class Reservation:
-    """A reservation of the keys in `parts`. Each group grants reservations in order of arrival.
+    """A reservation of the keys in `parts`. Each group grants the oldest reservation first.
 
     The caller must call `release` when the transaction has ended, or other transactions wait until
     the reservation expires.
@@ -36,7 +36,8 @@ class Reservation:
         self._parts = _keys_only(parts)
         self._requested: set[int] = set()
         self._granted: set[int] = set()
-        self._renewed_at = asyncio.get_running_loop().time()
+        self._created_at = asyncio.get_running_loop().time()
+        self._renewed_at = self._created_at
         self._acquired_at = math.inf
         self.ticket = caller.environment.randomness.randbytes(TICKET_BYTES)
         """Nodes let a transaction use the reserved keys if its id includes these bytes."""
@@ -84,6 +85,10 @@ class Reservation:
         loop = asyncio.get_running_loop()
         route = self._caller.dispatcher.route(group)
         query = self._query(group, hold_seconds, activate=activate)
+        if self._granted and self._caller.dispatcher.directory.level >= RESERVATION_AGE_LEVEL:
+            # Clients leave a queue one at a time. If each started at the end of the next queue, the
+            # wait would grow with the product of the queues' lengths.
+            query.reserve.waited_ms = int((loop.time() - self._created_at) * 1000)
         while loop.time() < deadline:
             # Renew the reservations in the other groups, so that they do not expire while waiting.
             if loop.time() - self._renewed_at > hold_seconds / 4:

@@ -476,3 +476,72 @@ def test_slow_update_gets_its_turn_between_contended_transactions(seconds):
             assert (await kv.get("key")).value == b"done"
 
     run_processes(program, config=Config(), delay_min=4 * MILLISECOND)
+
+
+def longest_call_seconds(calls, *, partitions=1):
+    """Repeat the `calls` concurrently for six seconds, each with the client as its argument."""
+    durations = []
+
+    async def program(process):
+        async def repeat(call):
+            while (started_at := process.loop.time()) < end:
+                await call(kv)
+                durations.append(process.loop.time() - started_at)
+
+        async with process.client(timeout=30) as kv:
+            await kv.put_many({"total": "0", "leader": "active"})
+            end = process.loop.time() + 6
+            await asyncio.gather(*map(repeat, calls))
+
+    run_processes(program, partitions=partitions, config=Config(), delay_min=4 * MILLISECOND)
+    return max(durations)
+
+
+async def add_to_total(kv):
+    async def add(t):
+        await t.get_many(["leader", "total"])
+        await asyncio.sleep(0.1)
+        t.increment("total")
+
+    await kv.run_transaction(add)
+
+
+def test_compare_that_would_have_failed_without_waiting_gets_no_turn():
+    async def poll(kv):
+        await fail_same_compare(kv)
+        await asyncio.sleep(0.2)
+
+    assert longest_call_seconds([poll, *[add_to_total] * 6]) < 2
+
+
+def test_retry_that_writes_other_keys_keeps_its_turn():
+    async def order(kv):
+        await asyncio.sleep(0.5)
+        while True:
+            with suppress(Conflict, Locked):
+                async with kv.transaction() as t:
+                    total = await t.get("total")
+                    t.increment("total")
+                    t.put(b"order/" + total.value, "")
+                return
+
+    assert longest_call_seconds([order, *[add_to_total] * 6]) < 2
+
+
+def test_wait_in_one_partition_counts_in_the_next():
+    def adding_in(groups):
+        async def call(kv):
+            group_of = kv._caller.dispatcher.table.group_of
+            keys = {group_of(key.encode()): key for key in "abcdefg"}
+
+            async def add(t):
+                await t.get(keys[2])
+                await asyncio.sleep(0.1)
+                for group in groups:
+                    t.increment(keys[group])
+
+            await kv.run_transaction(add)
+
+        return call
+
+    assert longest_call_seconds([adding_in([1, 2]), adding_in([2])] * 6, partitions=2) < 3

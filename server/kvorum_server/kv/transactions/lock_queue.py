@@ -60,8 +60,10 @@ that keeps failing from blocking the others forever.
 """
 
 TURN_MS = 900
+COMPARE_TURN_MS = 500
 """The time after the first attempt of a waiter's turn in which further attempts extend the turn.
-A client that is still failing after that time is probably polling.
+A client that is still failing after that time is probably polling. A compare needs fewer round
+trips than a transaction.
 """
 
 ENTRIES_MAX = 2048
@@ -101,6 +103,8 @@ class QueueEntry:
     is_ending: bool = False
     """Whether one of the writes that share the waiter has completed."""
     attempts_left: int = TURN_ATTEMPTS_MAX
+    may_be_stale: bool = False
+    """Whether another entry was going to write a key that the request has read."""
     passed_at: int = 0
     """The time of the first attempt after the last one that had to wait, or 0."""
     transaction: bytes = b""
@@ -113,6 +117,8 @@ class QueueEntry:
     """The rank that decides which entries this reservation waits for until it is activated. Unlike
     ``rank``, it delays no command. It is 0 while an older reservation conflicts with this one.
     """
+    queued_at: int = 0
+    """When the client joined the queue of its first group."""
     activated_at: int = 0
     turn_at: int = 0
     """When ``barrier`` was set."""
@@ -126,6 +132,15 @@ class QueueEntry:
     @property
     def is_reservation(self) -> bool:
         return isinstance(self.name, bytes)
+
+    def precedes(self, other: "QueueEntry") -> bool:
+        """Return whether this reservation gets its keys before the reservation `other`."""
+        # The client of a reservation that is first may already wait in a later group.
+        if other.first_rank:
+            return 0 < self.first_rank < other.first_rank
+        if self.first_rank:
+            return True
+        return (self.queued_at, self.position) < (other.queued_at, other.position)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
         """Postpone the expiry after an attempt at `log_time`.
@@ -143,9 +158,12 @@ class QueueEntry:
         """Record an attempt that did not have to wait, and return whether to wait for another."""
         if not (self.has_yielded and self.attempts_left) or _is_final(command, result):
             return False
+        is_failed_compare = result.HasField("txn")
+        if is_failed_compare and not self.may_be_stale:
+            return False  # it would have failed without the wait too
         # Only an attempt ends the turn. A deadline would starve an `update` with a slow function.
         self.passed_at = self.passed_at or log_time
-        return log_time <= self.passed_at + TURN_MS
+        return log_time <= self.passed_at + (COMPARE_TURN_MS if is_failed_compare else TURN_MS)
 
     def end_after_retries(self) -> None:
         """Expire once all rejected requests that share this waiter should have been retried."""
@@ -206,7 +224,9 @@ class LockQueue:
         if footprint is None:
             return
         decoded = Result.FromString(result)
-        entry = self._entries.get(footprint)
+        entry = self._waiter_of(command, footprint)
+        if entry is not None:
+            footprint = entry.footprint
         is_locked = decoded.error.code == ErrorCode.LOCKED
         if is_locked and command.must_yield and level >= RESERVATION_LEVEL:
             # A client that can make a reservation does so instead of becoming a waiter.
@@ -251,7 +271,26 @@ class LockQueue:
             entry.has_yielded |= has_yielded
             entry.blocks_locks |= not has_yielded
             entry.passed_at = 0
+            entry.may_be_stale = entry.may_be_stale or self._has_other_writer(entry)
             entry.extend(log_time)
+
+    def _waiter_of(self, command: Submission, footprint: Footprint) -> QueueEntry | None:
+        own = self._entries.get(footprint)
+        if own is not None or command.may_reserve or command.WhichOneof("command") in PLAIN_WRITES:
+            return own
+        # The retry of a transaction can write other keys, such as "order/<counter>". Without its
+        # old waiter, it would queue behind a reservation that waits for that waiter.
+        if footprint.reads.keys or footprint.reads.ranges:
+            for entry in self._candidates(footprint):
+                if entry.passed_at and entry.footprint.reads == footprint.reads:
+                    return entry
+        return None
+
+    def _has_other_writer(self, own: QueueEntry) -> bool:
+        return any(
+            entry is not own and entry.footprint.writes.overlaps(own.footprint.reads)
+            for entry in self._candidates(own.footprint)
+        )
 
     def _longest_turn_ms(self, footprint: Footprint, log_time: int) -> int:
         longest = 0
@@ -280,9 +319,12 @@ class LockQueue:
         """
         self._lock_ms = max(locked_ms, self._lock_ms * 7 // 8)
         self.release(ticket_of(number))
-        waiter = self._entries.get(footprint_of_part(part)) if self._waiters else None
-        if waiter is not None and waiter.transaction == number:
-            self._remove(waiter)
+        if not self._waiters:
+            return
+        for entry in self._candidates(footprint_of_part(part)):
+            if entry.transaction == number:
+                self._remove(entry)
+                return
 
     # --- Reservations ---
 
@@ -322,6 +364,7 @@ class LockQueue:
                         "locked keys; retry later"
                     ),
                 )
+            entry.queued_at = log_time - request.waited_ms
         is_first = self._is_first(entry, log_time)
         if is_first and not entry.first_rank:
             entry.first_rank = self._next_position()
@@ -371,7 +414,7 @@ class LockQueue:
         # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(
             entry.is_reservation
-            and entry.position < own.position
+            and entry.precedes(own)
             and log_time <= entry.until
             and own.footprint.conflicts_with(entry.footprint)
             for entry in self._candidates(own.footprint)
@@ -444,7 +487,7 @@ class LockQueue:
         reservation = self._entries.get(ticket_of(step.transaction.number))
         if reservation is not None:
             return reservation
-        waiter = self._entries.get(footprint)
+        waiter = self._waiter_of(submission, footprint)
         # A client that can reserve must not use the priority of a client that cannot.
         is_foreign = waiter is not None and waiter.has_yielded and submission.may_reserve
         return None if is_foreign else waiter
