@@ -28,7 +28,7 @@ from kvorum_server.storage.disk import LogDirectory
 from kvorum_server.storage.errors import WalDamage
 from kvorum_server.storage.record import EntriesAppended, Record
 from kvorum_server.storage.recovery import FoundLog, LogReader, RecoveredReplica
-from kvorum_server.storage.segment import PREFIX_BYTES, SegmentFile
+from kvorum_server.storage.segment import PREFIX_BYTES, SegmentFile, used_bytes
 from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 
 
@@ -118,11 +118,11 @@ class LogCheck:
             if file.number < end.segment:
                 continue
             start = end.offset if file.number == end.segment else PREFIX_BYTES
-            torn = file.file.read(start, file.size_bytes - start).rstrip(b"\0")
-            if torn:
+            torn_bytes = used_bytes(file.file.read(start, file.size_bytes - start))
+            if torn_bytes:
                 self.notes.append(
                     f"{LOG_DIRECTORY}/{file.name} at byte {start}: a torn tail (an interrupted "
-                    f"write) of {len(torn)} bytes that were never acknowledged; the next start "
+                    f"write) of {torn_bytes} bytes that were never acknowledged; the next start "
                     "truncates it"
                 )
 

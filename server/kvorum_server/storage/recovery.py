@@ -34,6 +34,7 @@ from kvorum_server.storage.segment import (
     decode_start,
     segment_name,
     segment_number,
+    used_bytes,
     write_at,
 )
 from kvorum_server.types import Configuration, Entry, GroupId, HardState, NodeId, ReplicaId
@@ -382,7 +383,7 @@ def _repaired(
     # Remove the newest first and sync each removal, so that a crash cannot leave a gap.
     while len(spares) > usable:
         found = spares.pop()
-        torn_bytes += len(_content(found).rstrip(b"\0"))
+        torn_bytes += used_bytes(_content(found))
         found.file.close()
         disk.remove(found.name)
         disk.sync_directory()
@@ -423,7 +424,7 @@ def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
         # All data after `end` must be erased, here and in later files. Otherwise an old write that
         # survived there could later appear to follow a new write.
         intact_bytes = end.offset - start
-        torn_bytes = len(data[intact_bytes:].rstrip(b"\0"))
+        torn_bytes = used_bytes(data[intact_bytes:])
         data = data[:intact_bytes] + bytes(len(data) - intact_bytes)
     # The intact writes between `claim` and `end` may exist only in the page cache. Write them again
     # and sync them, so that the next start finds the same log.

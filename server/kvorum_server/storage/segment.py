@@ -226,6 +226,12 @@ def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
         found = data.find(_CLAIM_PATTERN, found + 1)
 
 
+def used_bytes(data: bytes) -> int:
+    """Return the length of `data` without its trailing zeros."""
+    # The rest of a segment is usually blank, and a comparison is much faster than `rstrip`.
+    return 0 if data == bytes(len(data)) else len(data.rstrip(b"\0"))
+
+
 def start_frames(previous_end: int, state: LogState) -> list[Frame]:
     """Return the frames of a segment's first write. The previous segment ends at `previous_end`."""
     return [(RecordKind.SEGMENT_START, 0, 0, _START.pack(previous_end)), *state.frames()]
