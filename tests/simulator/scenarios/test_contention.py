@@ -511,7 +511,11 @@ def test_compare_that_would_have_failed_without_waiting_gets_no_turn():
         await fail_same_compare(kv)
         await asyncio.sleep(0.2)
 
-    assert longest_call_seconds([poll, *[add_to_total] * 6]) < 2
+    async def refresh(kv):
+        await kv.put("leader", "active")
+        await asyncio.sleep(0.1)
+
+    assert longest_call_seconds([poll, refresh, *[add_to_total] * 6]) < 2
 
 
 def test_retry_that_writes_other_keys_keeps_its_turn():

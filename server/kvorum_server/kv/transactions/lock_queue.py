@@ -60,10 +60,8 @@ that keeps failing from blocking the others forever.
 """
 
 TURN_MS = 900
-COMPARE_TURN_MS = 500
 """The time after the first attempt of a waiter's turn in which further attempts extend the turn.
-A client that is still failing after that time is probably polling. A compare needs fewer round
-trips than a transaction.
+A client that is still failing after that time is probably polling.
 """
 
 ENTRIES_MAX = 2048
@@ -104,7 +102,7 @@ class QueueEntry:
     """Whether one of the writes that share the waiter has completed."""
     attempts_left: int = TURN_ATTEMPTS_MAX
     may_be_stale: bool = False
-    """Whether another entry was going to write a key that the request has read."""
+    """Whether a reservation was going to write a key that the request has read."""
     passed_at: int = 0
     """The time of the first attempt after the last one that had to wait, or 0."""
     transaction: bytes = b""
@@ -158,12 +156,11 @@ class QueueEntry:
         """Record an attempt that did not have to wait, and return whether to wait for another."""
         if not (self.has_yielded and self.attempts_left) or _is_final(command, result):
             return False
-        is_failed_compare = result.HasField("txn")
-        if is_failed_compare and not self.may_be_stale:
-            return False  # it would have failed without the wait too
+        if result.HasField("txn") and not self.may_be_stale:
+            return False  # no reservation has made the compare fail
         # Only an attempt ends the turn. A deadline would starve an `update` with a slow function.
         self.passed_at = self.passed_at or log_time
-        return log_time <= self.passed_at + (COMPARE_TURN_MS if is_failed_compare else TURN_MS)
+        return log_time <= self.passed_at + TURN_MS
 
     def end_after_retries(self) -> None:
         """Expire once all rejected requests that share this waiter should have been retried."""
@@ -271,7 +268,7 @@ class LockQueue:
             entry.has_yielded |= has_yielded
             entry.blocks_locks |= not has_yielded
             entry.passed_at = 0
-            entry.may_be_stale = entry.may_be_stale or self._has_other_writer(entry)
+            entry.may_be_stale = entry.may_be_stale or self._reads_reserved_writes(footprint)
             entry.extend(log_time)
 
     def _waiter_of(self, command: Submission, footprint: Footprint) -> QueueEntry | None:
@@ -286,10 +283,10 @@ class LockQueue:
                     return entry
         return None
 
-    def _has_other_writer(self, own: QueueEntry) -> bool:
+    def _reads_reserved_writes(self, footprint: Footprint) -> bool:
         return any(
-            entry is not own and entry.footprint.writes.overlaps(own.footprint.reads)
-            for entry in self._candidates(own.footprint)
+            entry.is_reservation and entry.footprint.writes.overlaps(footprint.reads)
+            for entry in self._candidates(footprint)
         )
 
     def _longest_turn_ms(self, footprint: Footprint, log_time: int) -> int:
