@@ -73,7 +73,7 @@ LONGEST_FILES = (
 SPLIT_FILES = ("tests/integration/upgrades/test_rolling_upgrade.py",)
 """The files whose tests may run on different workers."""
 
-ROTATION_SHARES = 16
+ROTATION_SHARES = 32
 """If the variable ROTATION_COMMIT is a commit hash, it selects one share of the rotated cases."""
 
 STARTED_AT = pytest.StashKey[float]()

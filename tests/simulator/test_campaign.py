@@ -28,6 +28,7 @@ def outcome(seed: int, failure: str = "") -> Outcome:
     )
 
 
+@pytest.mark.rotated
 def test_small_campaign_writes_reports(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = tmp_path / "campaign"
     seeds = ["--first", "2", "--seeds", "4"]  # the last seed runs a scenario

@@ -15,6 +15,7 @@ from tests.soak.verdict import MEASURED, REMAINING_SESSIONS, verdict_of
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.rotated
 async def test_short_run_completes_its_schedule_without_findings(tmp_path: Path) -> None:
     programs.require("etcdctl")
     await soak(tmp_path, seconds=13, size="small")

@@ -126,6 +126,7 @@ def test_error_message_keeps_percent_signs(store: Store) -> None:
     assert "100% of %41" in store.call(api.PutRequest(key=b"\0 100% of %41")).details
 
 
+@pytest.mark.rotated(after=2)
 def test_large_messages_pass_in_both_directions(store: Store) -> None:
     values = [random.Random(seed).randbytes(VALUE_BYTES_MAX) for seed in range(5)]
     for number, value in enumerate(values):

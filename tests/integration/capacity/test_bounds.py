@@ -45,6 +45,7 @@ async def test_disk_space_stays_bounded_under_endless_overwrites(tmp_path: Path)
 
 
 @pytest.mark.parametrize("partitions", [1, 64])
+@pytest.mark.rotated(after=1)
 async def test_memory_stays_within_the_documented_bound(partitions: int, tmp_path: Path) -> None:
     """The formula is that of the section "Memory" in ``docs/operate/sizing.md``."""
     cache, blocks, memtable, log, checkpoint = 8 * MIB, 4 * MIB, 4 * MIB, 8 * MIB, 4 * MIB

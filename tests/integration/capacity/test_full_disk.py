@@ -75,7 +75,8 @@ async def assert_recovered(cluster: Cluster, kv: AsyncClient) -> None:
     assert {key: (await kv.get(key)).value for key in KEPT} == KEPT
 
 
-@pytest.mark.parametrize(("nodes", "full", "level"), [(1, 1, 5), (3, 3, 5), (3, 1, 5), (3, 3, 6)])
+@pytest.mark.parametrize(("nodes", "full", "level"), [(1, 1, 5), (3, 3, 6), (3, 3, 5), (3, 1, 5)])
+@pytest.mark.rotated(after=2)
 async def test_range_delete_larger_than_free_space_frees_every_node(
     tmp_path: Path, nodes: int, full: int, level: int
 ) -> None:

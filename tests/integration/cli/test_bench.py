@@ -33,6 +33,7 @@ def test_short_benchmark_reports_measurements(tmp_path: Path) -> None:
 
 
 @pytest.mark.rotated
+@pytest.mark.timeout(600)  # with an empty cache, Go first builds etcd's client
 def test_etcd_benchmark_runs_every_workload_of_the_go_client(tmp_path: Path) -> None:
     if reason := go_client.missing() or EtcdSystem.missing():
         pytest.skip(reason)
