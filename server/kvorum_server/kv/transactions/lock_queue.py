@@ -370,7 +370,7 @@ class LockQueue:
             entry.activated_at = log_time
             # Writes did not have to wait until now, so the barrier must be set again.
             entry.barrier = None
-        end = entry.seen_at + self._transaction_ms_max
+        end = log_time + self._transaction_ms_max
         if entry.rank:  # it is activated
             end = entry.activated_at + RESERVATION_MS_MAX
         entry.until = min(log_time + request.hold_ms, end)

@@ -52,9 +52,9 @@ class Partition(Harness):
     def code(self, submission):
         return self.submit(submission).error.code
 
-    def reserve(self, name, part, hold_ms=500, last_index=0, activate=True, is_renewal=False):
-        request = wire.Reserve(ticket=ticket_of(number(name)), part=part, hold_ms=hold_ms)
-        request.activate, request.is_renewal = activate, is_renewal
+    def reserve(self, name, part, hold_ms=500, last_index=0, activate=True, **more):
+        request = wire.Reserve(ticket=ticket_of(number(name)), part=part, hold_ms=hold_ms, **more)
+        request.activate = activate
         return self.machine.read(wire.Query(reserve=request), self.stamp, last_index).error.code
 
     def reads(self, key):
@@ -336,3 +336,22 @@ def test_renewal_of_lost_reservation_is_rejected(partition):
     assert not partition.reserve("a", part, is_renewal=True)
     partition.restart()
     assert partition.reserve("a", part, is_renewal=True) == CONFLICT
+
+
+def test_waiting_reservation_keeps_its_place_for_as_long_as_it_is_renewed(partition):
+    part = partition.updates(b"key")
+    assert partition.reserve("first", part, hold_ms=5000, activate=False) == 0
+    for _ in range(2 * CONFIG.transaction_ms_max // 4000):
+        partition.stamp += 4000
+        assert partition.reserve("second", part, hold_ms=5000) == LOCKED
+        assert partition.reserve("first", part, hold_ms=5000, activate=False, is_renewal=True) == 0
+
+
+def test_reservation_that_has_waited_elsewhere_overtakes_all_but_the_first(partition):
+    part = partition.updates(b"key")
+    assert partition.reserve("first", part, activate=False) == 0
+    assert partition.reserve("young", part) == LOCKED
+    assert partition.reserve("old", part, waited_ms=100) == LOCKED
+    partition.reserve("first", part, hold_ms=0)
+    assert partition.reserve("young", part) == LOCKED
+    assert partition.reserve("old", part) == 0
