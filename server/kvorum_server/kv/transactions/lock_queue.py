@@ -31,6 +31,7 @@ All times are log times. Below feature level 5, there are no reservations, and o
 become waiters.
 """
 
+import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -152,16 +153,6 @@ class QueueEntry:
         self.seen_at = log_time
         self.until = log_time + min(duration, WAIT_MS_MAX)
 
-    def expects_retry(self, command: Submission, result: Result, log_time: int) -> bool:
-        """Record an attempt that did not have to wait, and return whether to wait for another."""
-        if not (self.has_yielded and self.attempts_left) or _is_final(command, result):
-            return False
-        if result.HasField("txn") and not self.may_be_stale:
-            return False  # no reservation has made the compare fail
-        # Only an attempt ends the turn. A deadline would starve an `update` with a slow function.
-        self.passed_at = self.passed_at or log_time
-        return log_time <= self.passed_at + TURN_MS
-
     def end_after_retries(self) -> None:
         """Expire once all rejected requests that share this waiter should have been retried."""
         # Their pauses grow with the time for which they were blocked. Only the reservation's turn
@@ -174,6 +165,7 @@ class LockQueue:
     __slots__ = (
         "_by_key",
         "_entries",
+        "_failed_compares",
         "_key_bytes",
         "_last_position",
         "_lock_ms",
@@ -193,6 +185,8 @@ class LockQueue:
         self._by_key: dict[bytes, dict[Name, QueueEntry]] = {}
         self._with_ranges: dict[Name, QueueEntry] = {}
         """The entries that have key ranges, which ``_by_key`` cannot index."""
+        self._failed_compares: set[int] = set()
+        """The checksums of the compares with which waiters have recently failed."""
         self._waiters = 0
         self._key_bytes = 0
         self._last_position = 0
@@ -237,7 +231,7 @@ class LockQueue:
             return  # the waiter belongs to another client, which cannot make reservations
         elif entry.is_ending:
             return
-        elif entry.expects_retry(command, decoded, log_time):
+        elif self._expects_retry(entry, command, decoded, log_time):
             # The keys that the request read before it had to wait may have changed, so it may need
             # several attempts. Attempts that must wait again are handled above and do not count.
             entry.attempts_left -= 1
@@ -251,6 +245,35 @@ class LockQueue:
             entry.end_after_retries()
         else:
             self._remove(entry)
+
+    def _expects_retry(
+        self, entry: QueueEntry, command: Submission, result: Result, log_time: int
+    ) -> bool:
+        """Record an attempt that did not have to wait, and return whether to wait for another."""
+        if not (entry.has_yielded and entry.attempts_left) or _is_final(command, result):
+            return False
+        # Only an attempt ends the turn. A deadline would starve an `update` with a slow function.
+        if entry.passed_at:
+            return log_time <= entry.passed_at + TURN_MS
+        entry.passed_at = log_time
+        return not result.HasField("txn") or entry.may_be_stale or not self._is_polling(command)
+
+    def _is_polling(self, command: Submission) -> bool:
+        """Record the failed compares of `command`, and return whether its client only polls.
+
+        A client that retries compares what it has just read, which differs from one attempt to the
+        next. A client that polls expects a missing key, or the same value as before.
+        """
+        compares = command.txn.compares
+        if not any(one.value or one.mod_revision or one.version for one in compares):
+            return True
+        checksum = zlib.crc32(b"".join(one.SerializeToString() for one in compares))
+        if checksum in self._failed_compares:
+            return True
+        if len(self._failed_compares) >= ENTRIES_MAX:
+            self._failed_compares.clear()
+        self._failed_compares.add(checksum)
+        return False
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
         """Add or extend a waiter, unless the queue is full or an abandoned lock conflicts."""

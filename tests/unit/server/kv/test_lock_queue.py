@@ -355,3 +355,22 @@ def test_reservation_that_has_waited_elsewhere_overtakes_all_but_the_first(parti
     partition.reserve("first", part, hold_ms=0)
     assert partition.reserve("young", part) == LOCKED
     assert partition.reserve("old", part) == 0
+
+
+def test_failed_compare_delays_the_next_reservation_only_if_it_is_new(partition):
+    partition.submit(put(b"key"))
+    part = partition.reads(b"key")
+
+    def swap(expected):
+        compare = wire.Compare(key=b"key", value=expected)
+        write = wire.Operation(put=wire.Put(key=b"key"))
+        return Submission(txn=wire.Txn(compares=[compare], success=[write]))
+
+    for turn, (expected, code) in enumerate([(b"a", LOCKED), (b"b", LOCKED), (b"a", 0)]):
+        partition.stamp += 10_000
+        assert partition.reserve(f"first {turn}", part) == 0
+        assert partition.code(swap(expected)) == LOCKED
+        partition.reserve(f"first {turn}", part, hold_ms=0)
+        assert partition.code(swap(expected)) == 0
+        partition.stamp += 100
+        assert partition.reserve(f"next {turn}", part) == code
