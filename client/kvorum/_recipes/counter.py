@@ -8,12 +8,14 @@ number of keys is fixed, because clients that used different numbers would see d
 """
 
 import asyncio
+from contextlib import suppress
 from functools import cached_property
 from typing import Literal, TypeAlias, get_args
 
 from kvorum._blocking import Blocking, blocking
-from kvorum._errors import InvalidRequest, NotAnInteger, OutOfBounds
+from kvorum._errors import DeadlineExceeded, InvalidRequest, LockLost, NotAnInteger, OutOfBounds
 from kvorum._io.tracing import traced
+from kvorum._kv.fence import Fence
 from kvorum._operations import DECIMAL, INT64_MAX, INT64_MIN, DeleteRange, Put, as_int64, as_key
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import Lock
@@ -86,9 +88,7 @@ class Counter:
         """
         match self._mode:
             case "atomic":
-                return await self._client.increment(
-                    self._name, by, minimum=self._minimum, maximum=self._maximum, timeout=timeout
-                )
+                return await self._increment(by, timeout)
             case "optimistic":
                 return await self._update(by, timeout)
             case "pessimistic":
@@ -106,16 +106,45 @@ class Counter:
         return Lock(self._client, queue, f"the lock {self._name!r}")
 
     async def _add_locked(self, by: int, timeout: float) -> int:
-        # The write is a compare-and-set, so it is safe even if the lock is lost.
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
-        await self._lock._acquire(timeout=timeout)
-        try:
-            # Under overload, each holder gets the lock at its deadline, and must still succeed.
-            remaining = max(deadline - loop.time(), min(timeout, LAST_CHECK_SECONDS))
-            return await self._update(by, remaining)
-        finally:
-            await self._lock.release()
+        remaining = timeout
+        while True:
+            await self._lock._acquire(timeout=remaining)
+            try:
+                # Under overload, each holder gets the lock at its deadline, and must still succeed.
+                remaining = max(deadline - loop.time(), min(timeout, LAST_CHECK_SECONDS))
+                # Without a fence, a late addition could land between the next holder's read and
+                # write, and be overwritten.
+                with suppress(LockLost):
+                    return await self._increment(by, remaining, self._fence())
+            finally:
+                await self._lock.release()
+            remaining = deadline - loop.time()
+            if remaining <= 0:
+                raise DeadlineExceeded(
+                    f"the lock of the counter {self._name!r} was lost, and nothing was added"
+                )
+
+    def _fence(self) -> Fence | None:
+        """Return the lock's fence, or None if this client cannot use it for the counter's key."""
+        fence = self._lock.fence
+        dispatcher = self._client.caller.dispatcher
+        table = dispatcher.table
+        is_local = table is not None and table.group_of(fence._key) == table.group_of(self._name)
+        return fence if is_local or dispatcher.has_sessions else None
+
+    async def _increment(
+        self, by: int, timeout: Duration | None, fence: Fence | None = None
+    ) -> int:
+        return await self._client.increment(
+            self._name,
+            by,
+            minimum=self._minimum,
+            maximum=self._maximum,
+            holding=fence,
+            timeout=timeout,
+        )
 
     async def _update(self, by: int, timeout: Duration | None) -> int:
         """Add `by` with a read and a compare-and-set, and return the sum."""
@@ -154,6 +183,9 @@ class Counter:
 
     async def set(self, number: int, *, timeout: Duration | None = None) -> None:
         """Replace the counter's value.
+
+        Unlike `add`, this does not acquire the lock of a pessimistic counter, so that a holder of
+        that lock can call it. If other code writes the key under the lock, acquire the lock first.
 
         Args:
             number: The new value.

@@ -6,7 +6,8 @@ import pytest
 
 from kvorum import Increment, OutOfBounds
 from kvorum_proto.wire.bounds import out_of_bounds
-from tests.simulator.scenarios.process_cluster import run_client
+from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client
+from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 
 @pytest.mark.parametrize("mode", ["atomic", "optimistic", "pessimistic", "striped"])
@@ -16,6 +17,44 @@ def test_add_returns_its_own_sum_unless_striped(mode):
         assert set(sums) == ({None} if mode == "striped" else {2, 4, 6})
 
     run_client(program)
+
+
+@pytest.mark.parametrize("options", [{"level": 1}, {"level": 6}, {"sessions": False}], ids=str)
+def test_pessimistic_add_needs_no_feature_level_and_no_session(options):
+    async def program(kv):
+        for name in ("a", "b", "c/d", "{e}f", "g}", "h{}"):
+            counter = kv.counter(name, mode="pessimistic")
+            assert [await counter.add(2), await counter.add(3)] == [2, 5]
+
+    run_client(program, **options)
+
+
+@pytest.mark.parametrize("paused_after_ms", range(2, 32, 5))
+def test_next_holder_cannot_overwrite_addition_of_paused_client(paused_after_ms):
+    async def add(process):
+        async with process.client(timeout=30) as kv:
+            await kv.put("n", "100")
+            await asyncio.sleep(10 - setup.scheduler.now / SECOND)
+            await kv.counter("n", mode="pessimistic").add(1000)
+
+    async def subtract(process):
+        async with process.client() as kv:
+            await asyncio.sleep(11 - setup.scheduler.now / SECOND)
+            async with kv.lock("n") as held:
+                number = await kv.counter("n").get()
+                await asyncio.sleep(4)
+                await kv.put("n", str(number - 5), holding=held)
+            await asyncio.sleep(15)
+            assert await kv.counter("n").get() == 1095
+
+    with quiet_cluster(delay_min=4 * MILLISECOND) as setup:
+        adder = setup.enter(add)
+        adder.start()
+        setup.enter(subtract).start()
+        setup.scheduler.run(until=10 * SECOND + paused_after_ms * MILLISECOND)
+        adder.pause()
+        setup.scheduler.run(until=22 * SECOND)
+        adder.resume()
 
 
 async def add_in_transaction(kv, is_buffered):
