@@ -11,6 +11,7 @@ from kvorum._errors import (
     LeaseLost,
     LeaseNotFound,
     StaleToken,
+    TransactionAborted,
     Unavailable,
     UnknownOutcome,
 )
@@ -29,7 +30,7 @@ STOP_POLL_SECONDS = 0.1
 
 Stop = threading.Event | asyncio.Event
 
-OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome)
+OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome, TransactionAborted)
 LOSSES = (LeaseLost, LeaseNotFound, StaleToken)
 
 

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from kvorum import Client, LockLost, Unavailable
+from kvorum import Client, LockLost, TransactionAborted, Unavailable
 from kvorum._recipes import leader_job
 from tests.kit.cluster import eventually
 
@@ -102,7 +102,10 @@ async def test_cancellation_ends_the_call_even_if_the_cleanup_meets_an_outage(kv
 
 
 async def test_outage_in_a_task_group_restarts_the_job_but_other_errors_do_not(kv):
-    failures = [[Unavailable("no quorum")], [Unavailable("no quorum"), ZeroDivisionError()]]
+    failures = [
+        [Unavailable("no quorum"), TransactionAborted("timed out")],
+        [Unavailable("no quorum"), ZeroDivisionError()],
+    ]
 
     async def fail(error):
         raise error
