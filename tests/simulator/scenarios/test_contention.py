@@ -549,3 +549,11 @@ def test_wait_in_one_partition_counts_in_the_next():
         return call
 
     assert longest_call_seconds([adding_in([1, 2]), adding_in([2])] * 6, partitions=2) < 3
+
+
+def test_increment_with_a_ttl_ends_its_turn():
+    async def count(kv):
+        await kv.increment("total", ttl=60)
+        await asyncio.sleep(0.2)
+
+    assert longest_call_seconds([count, *[add_to_total] * 6]) < 2

@@ -618,7 +618,9 @@ def _is_final(command: Submission, result: Result) -> bool:
     prepare.
     """
     if result.HasField("txn"):
-        return result.txn.succeeded
+        # A failure branch can also do the work, as in an increment with a TTL.
+        kinds = {one.WhichOneof("result") for one in result.txn.results}
+        return result.txn.succeeded or not kinds.isdisjoint(PLAIN_WRITES - {"txn"})
     is_retried = result.error.code in (ErrorCode.LOCKED, ErrorCode.CONFLICT)
     return not (is_retried or command.HasField("prepare"))
 
