@@ -12,7 +12,7 @@ from typing import Any, NoReturn, TypeAlias, TypeVar
 from kvorum._core.balancing import Balancing
 from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.dispatch import Dispatcher
-from kvorum._core.results import REVISION, VALIDATED, Decoder
+from kvorum._core.results import DECIDED, REVISION, VALIDATED, Decoder
 from kvorum._core.route import LOG_TIME_SECONDS, Route
 from kvorum._core.routing import RoutingTable
 from kvorum._core.subscriptions import Reader
@@ -38,6 +38,15 @@ BACK_OFF_SECONDS = 0.002
 BACK_OFF_DOUBLINGS_MAX = 8
 """How often the delay after a conflict can double. The first delay is short, so that an occasional
 conflict is cheap. The longest is half a second, which spreads out many clients.
+"""
+
+DECISION_SECONDS = 3600.0
+"""How long a transaction's decision is retried. Log time pauses in an outage, so without the
+decision the keys would stay locked for the whole commit timeout after the recovery.
+"""
+PENDING_DECISIONS_MAX = 1000
+"""Beyond this many background calls, a decision gets the client's usual timeout. A long outage
+could otherwise exhaust the client's limit of pending calls.
 """
 
 INTERRUPTIONS = (ClientClosed, DeadlineExceeded, Unavailable)
@@ -241,7 +250,7 @@ class Caller:
         return self.connections.watches.begin(creates, now)
 
     def send_and_forget(
-        self, route: Route, command: Submission, decoder: Decoder[T]
+        self, route: Route, command: Submission, decoder: Decoder[T], timeout: float | None = None
     ) -> "asyncio.Future[T] | None":
         """Send an idempotent command that outlives the calling task, and return its future, or None
         if the client is closed or overloaded. Closing the client waits briefly for the response.
@@ -251,11 +260,18 @@ class Caller:
         """
         batch = CommandBatch(submissions=[command])
         try:
-            _, future = self.start_idempotent(route, batch, decoder, None)
+            _, future = self.start_idempotent(route, batch, decoder, timeout)
         except KvorumError:
             return None
         self._keep_in_background(future)
         return future
+
+    def send_decision(self, primary: int, decision: Submission | None) -> None:
+        """Send a transaction's last message, if it has one, in the background."""
+        if decision is not None:
+            has_room = len(self.connections.background_calls) < PENDING_DECISIONS_MAX
+            timeout = DECISION_SECONDS if has_room else None
+            self.send_and_forget(self.dispatcher.route(primary), decision, DECIDED, timeout)
 
     def query_and_forget(self, route: Route, query: Query, decoder: Decoder[T]) -> None:
         """Send `query` in the background, and ignore its result and any error."""

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from kvorum._core.results import DECIDED, PREPARED
+from kvorum._core.results import PREPARED
 from kvorum._errors import DeadlineExceeded, UnknownOutcome
 from kvorum._io.caller import Caller, ignore_error
 from kvorum._io.transaction_ids import new_identity
@@ -94,8 +94,7 @@ class FenceLocks:
                 commit=may_commit and self._is_locked,
                 participants=sorted(self._fences),
             )
-            route = self._caller.dispatcher.route(self._primary)
-            self._caller.send_and_forget(route, wire.Submission(decide=decide), DECIDED)
+            self._caller.send_decision(self._primary, wire.Submission(decide=decide))
 
 
 @contextmanager

@@ -17,7 +17,6 @@ from kvorum._io.caller import Caller
 from kvorum._io.transaction_ids import new_identity
 from kvorum._operations import INT64_MAX
 from kvorum._transactions.global_read_lock import lock
-from kvorum._transactions.round import send_last_message
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum_proto.command_pb2 import TransactionPart
 
@@ -41,7 +40,7 @@ async def early_locks(
         nonlocal are_held
         if are_held:
             are_held = False
-            send_last_message(caller, primary, coordinator.last_message())
+            caller.send_decision(primary, coordinator.last_message())
 
     try:
         await lock(caller, coordinator.messages(), timeout)

@@ -20,7 +20,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.coordinator import Answers, may_be_prepared
 from kvorum._transactions.reservation import HOLD_SECONDS_MIN, Reservation, hold_seconds_for
-from kvorum._transactions.round import send_last_message, send_round
+from kvorum._transactions.round import send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum_proto.command_pb2 import CommandBatch, Submission, TransactionOutcome, TransactionPart
 
@@ -69,7 +69,7 @@ async def global_read_lock(
         coordinator.answered(await send_round(caller, coordinator.messages(), timeout))
     finally:
         reservation.release()
-        send_last_message(caller, primary, coordinator.last_message())
+        caller.send_decision(primary, coordinator.last_message())
 
 
 async def _round_trip(caller: Caller, groups: Sequence[int], timeout: float) -> float:

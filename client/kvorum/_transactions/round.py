@@ -19,11 +19,6 @@ from kvorum_proto.command_pb2 import (
 )
 
 
-def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:
-    if last_message is not None:
-        caller.send_and_forget(caller.dispatcher.route(primary), last_message, DECIDED)
-
-
 async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout: float) -> Answers:
     """Send each group its message. Return as soon as all have responded or one has failed."""
     responses: dict[int, TransactionOutcome | KvorumError] = {}

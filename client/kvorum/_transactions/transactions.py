@@ -87,7 +87,7 @@ from kvorum._transactions.parts import (
     written_item,
 )
 from kvorum._transactions.retries import Retries
-from kvorum._transactions.round import send_last_message, send_round
+from kvorum._transactions.round import send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum._types import Bytes, Duration, Item, ScanResult
 from kvorum_proto.command_pb2 import (
@@ -816,7 +816,7 @@ class Transaction:
                     message.may_reserve = retries.may_reserve
                 coordinator.answered(await send_round(self._caller, messages, seconds))
         finally:
-            send_last_message(self._caller, primary, coordinator.last_message())
+            self._caller.send_decision(primary, coordinator.last_message())
         # In two-phase commit, the primary has applied its part before it responds.
         unconfirmed = [group for group in parts if group != primary or protocol == "3pc"]
         appending = [group for group in unconfirmed if parts[group].shares_appends]

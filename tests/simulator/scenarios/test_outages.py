@@ -621,3 +621,26 @@ def test_party_does_not_start_a_round_with_its_own_abandoned_entry(monkeypatch) 
 
     with quiet_cluster(nodes=1, config=Config()) as setup:
         setup.enter(program).start()
+
+
+@pytest.mark.parametrize("crash_after_ms", [4, 9, 14, 19])
+def test_keys_of_an_interrupted_commit_are_unlocked_when_the_outage_ends(crash_after_ms):
+    async def add(t):
+        await t.get("a")
+        for key in "abcd":
+            t.increment(key)
+
+    async def program(process):
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=5) as kv:
+            await kv.put_many(dict.fromkeys("abcd", "0"))
+            commit = asyncio.create_task(kv.run_transaction(add))
+            await asyncio.sleep(crash_after_ms / 1000)
+            node.crash(power_loss=False)
+            await asyncio.gather(commit, asyncio.sleep(30), return_exceptions=True)
+            node.start()
+            await kv.put_many(dict.fromkeys("efghijkl", ""), timeout=30)
+            await kv.run_transaction(add, timeout=2)
+
+    with quiet_cluster(partitions=2, config=Config(), delay_min=4 * MILLISECOND) as setup:
+        setup.enter(program).start()
