@@ -126,12 +126,13 @@ class Route:
         return self.urgent if call.urgent else self.commands
 
     def discard_completed(self) -> None:
-        """Remove completed calls from the front of the queues, which nothing else shortens during
-        an outage. The last call stays, so that the search for a node continues.
+        """Remove completed calls from the queues, which nothing else shortens during an outage.
+
+        The last call stays, so that the search for a node continues.
         """
         for queue in (self.urgent, self.commands, self.queries):
-            while len(queue) > 1 and queue[0].promise.done():
-                queue.popleft().queued = False
+            if len(queue) > 1:
+                _discard_completed(queue)
 
     def set_target(self, link: Link, now: float, *, trusted: bool) -> None:
         self.target = link
@@ -214,6 +215,17 @@ class Route:
         return any(
             call.route is self and since <= call.sent_at < now - wait_timeout for call in calls
         )
+
+
+def _discard_completed(queue: deque[Any]) -> None:
+    *earlier, last = queue
+    queue.clear()
+    for call in earlier:
+        if call.promise.done():
+            call.queued = False
+        else:
+            queue.append(call)
+    queue.append(last)
 
 
 def requeue(calls: list[Request]) -> None:

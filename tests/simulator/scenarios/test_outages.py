@@ -644,3 +644,24 @@ def test_keys_of_an_interrupted_commit_are_unlocked_when_the_outage_ends(crash_a
 
     with quiet_cluster(partitions=2, config=Config(), delay_min=4 * MILLISECOND) as setup:
         setup.enter(program).start()
+
+
+def test_failed_writes_are_freed_behind_a_write_with_a_long_timeout():
+    async def program(process):
+        (node,) = setup.cluster.nodes
+        (group,) = setup.cluster.key_groups
+        async with process.client() as kv:
+            await kv.put("key", "before")
+            node.crash(power_loss=False)
+            patient = asyncio.create_task(kv.put("key", "after", timeout=600))
+            await asyncio.sleep(5)
+            for _ in range(50):
+                with pytest.raises(KvorumError):
+                    await kv.put("key", "failed", timeout=0.5)
+            queued = len(kv._caller.dispatcher.route(group).commands)
+            node.start()
+            await patient
+            assert queued == 2, "the pending write and the last one"
+
+    with quiet_cluster() as setup:
+        setup.enter(program).start()
