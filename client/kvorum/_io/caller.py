@@ -45,7 +45,7 @@ DECISION_SECONDS = 3600.0
 decision the keys would stay locked for the whole commit timeout after the recovery.
 """
 PENDING_DECISIONS_MAX = 1000
-"""Beyond this many background calls, a decision gets the client's usual timeout. A long outage
+"""Beyond this many pending decisions, a new one gets the client's usual timeout. A long outage
 could otherwise exhaust the client's limit of pending calls.
 """
 
@@ -268,10 +268,15 @@ class Caller:
 
     def send_decision(self, primary: int, decision: Submission | None) -> None:
         """Send a transaction's last message, if it has one, in the background."""
-        if decision is not None:
-            has_room = len(self.connections.background_calls) < PENDING_DECISIONS_MAX
-            timeout = DECISION_SECONDS if has_room else None
-            self.send_and_forget(self.dispatcher.route(primary), decision, DECIDED, timeout)
+        if decision is None:
+            return
+        pending = self.connections.decisions
+        has_room = len(pending) < PENDING_DECISIONS_MAX
+        timeout = DECISION_SECONDS if has_room else None
+        future = self.send_and_forget(self.dispatcher.route(primary), decision, DECIDED, timeout)
+        if future is not None and has_room:
+            pending[future] = lambda: self.send_decision(primary, decision)
+            future.add_done_callback(pending.pop)
 
     def query_and_forget(self, route: Route, query: Query, decoder: Decoder[T]) -> None:
         """Send `query` in the background, and ignore its result and any error."""

@@ -46,6 +46,8 @@ class Connections:
         """
         self.background_calls: set[asyncio.Future[Any]] = set()
         """The requests in flight whose results no task awaits. `close` waits briefly for them."""
+        self.decisions: dict[asyncio.Future[Any], Callable[[], None]] = {}
+        """The background calls that decide a transaction, each with a function that resends it."""
         self.registrations: set[asyncio.Future[None]] = set()
         """The joins of wait queues in flight. `close` waits briefly, so that they can be undone."""
         self._process = 0
@@ -122,6 +124,9 @@ class Connections:
         self.registrations.clear()
         self._dispatcher.reset()
         self.watches = self._make_watches()
+        interrupted, self.decisions = self.decisions, {}
+        for resend in interrupted.values():
+            resend()
         self.on_new_loop()
 
     def _start_lookups(self) -> Lookups | None:

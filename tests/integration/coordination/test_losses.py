@@ -16,9 +16,12 @@ import pytest
 
 from kvorum import AsyncClient, InvalidRequest, LeaseLost, LockLost, WrongLoop, testing
 from kvorum._io.environment import Environment
+from kvorum._io.transaction_ids import new_identity
+from kvorum._transactions.round import send_round
 from kvorum_cli.commands import lock as lock_command
 from kvorum_cli.exits import Stop
 from kvorum_proto.clock import boot_time
+from kvorum_proto.command_pb2 import Decide, Prepare, Submission
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 
 TTL = 30.0
@@ -244,4 +247,27 @@ def test_release_that_fails_in_an_outage_is_repeated_in_the_next_loop() -> None:
         asyncio.run(release_in_outage())
         node.start()
         asyncio.run(eventually(is_free, "the lock is free"))
+        asyncio.run(kv.close())
+
+
+def test_decision_that_fails_in_an_outage_is_repeated_in_the_next_loop() -> None:
+    with testing.Cluster(1, partitions=2) as cluster:
+        (node,) = cluster.nodes
+        kv = cluster.async_client(timeout=20)
+
+        async def abort_in_outage() -> None:
+            group = (await kv.partition_of("key")).group
+            primary = 3 - group
+            deadline = asyncio.get_running_loop().time() + 55
+            identity = await new_identity(kv._caller, primary, deadline)
+            prepare = Prepare(transaction=identity)
+            prepare.part.writes.add().put.key = b"key"
+            await send_round(kv._caller, {group: Submission(prepare=prepare)}, 20)
+            node.kill()
+            abort = Decide(transaction=identity, participants=[group])
+            kv._caller.send_decision(primary, Submission(decide=abort))
+
+        asyncio.run(abort_in_outage())
+        node.start()
+        assert asyncio.run(kv.increment("key")) == 1
         asyncio.run(kv.close())
