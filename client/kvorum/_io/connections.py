@@ -120,13 +120,15 @@ class Connections:
             self.become_inherited()
             return
         self._pump = self._watch_pump = self._lookups = None
-        self.background_calls.clear()
         self.registrations.clear()
         self._dispatcher.reset()
         self.watches = self._make_watches()
         interrupted, self.decisions = self.decisions, {}
         for resend in interrupted.values():
             resend()
+        # This drops the resent decisions too. While their group is unavailable, waiting for them
+        # would delay the end of every event loop.
+        self.background_calls.clear()
         self.on_new_loop()
 
     def _start_lookups(self) -> Lookups | None:

@@ -267,7 +267,12 @@ def test_decision_that_fails_in_an_outage_is_repeated_in_the_next_loop() -> None
             abort = Decide(transaction=identity, participants=[group])
             kv._caller.send_decision(primary, Submission(decide=abort))
 
+        async def resume_in_outage() -> None:
+            kv._caller.connections.check_loop()
+            assert not kv._caller.connections.background_calls, "the loop can end without waiting"
+
         asyncio.run(abort_in_outage())
+        asyncio.run(resume_in_outage())
         node.start()
         assert asyncio.run(kv.increment("key")) == 1
         asyncio.run(kv.close())
