@@ -119,6 +119,8 @@ WRITE_OPTIONS_LEVEL: Final = 7
 
 # Release 0.6
 
+ABORT_BACKLOG_LEVEL: Final = 8
+"""Aborts that wait for an unavailable participant use at most half of ``transactions_max``."""
 ARCHIVE_REPORTS_LEVEL: Final = 8
 """The catalog stores a report for each archive, with its damage and its last gap."""
 EXPIRY_HISTORY_LEVEL: Final = 8

@@ -33,6 +33,9 @@ class Backlog:
             if not waiting:
                 del self._by_group[group]
 
+    def count(self, group: GroupId) -> int:
+        return len(self._by_group.get(group, ()))
+
     def select(self, numbers: Collection[bytes]) -> Iterable[bytes]:
         """Return the transactions to work on, out of the unfinished ones in `numbers`.
 

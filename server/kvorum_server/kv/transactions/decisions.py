@@ -99,6 +99,17 @@ class Decisions:
             self.unsettled.pop(identity.number, None)
             self._oldest_completed = min(self._oldest_completed, identity.not_after)
 
+    def with_capacity(
+        self, participants: tuple[GroupId, ...], capacity: int
+    ) -> tuple[GroupId, ...]:
+        """Return the `participants` that may get another of `capacity` unsettled records.
+
+        A group must have fewer records than remain free. Unavailable groups therefore leave some
+        capacity for the groups that respond.
+        """
+        free = capacity - len(self.unsettled)
+        return tuple(group for group in participants if self._backlog.count(group) < free)
+
     def settle(self, settle: Settle) -> None:
         """Mark the participants in `settle` as finished, so that they are not notified again."""
         decision = self.unsettled.get(settle.transaction.number)

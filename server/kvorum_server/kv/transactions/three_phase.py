@@ -9,7 +9,7 @@ participant that has only prepared may *drop* (abort) it on its own. A participa
 pre-committed must ask the others to pre-commit. If they all do, the transaction commits. If one has
 dropped it, all drop it.
 
-Whichever participant reaches the decision notifies the others. It stores the outcome until they
+Whichever participant reaches the decision notifies the others. It stores a commit until they
 have all applied it (see ``decisions.py``). The others may therefore delete their records after
 ``transaction_outcome_retention_ms``.
 """

@@ -41,7 +41,7 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     TransactionsResult,
 )
-from kvorum_proto.levels import FORGOTTEN_OUTCOME_LEVEL, RESERVATION_LEVEL
+from kvorum_proto.levels import ABORT_BACKLOG_LEVEL, FORGOTTEN_OUTCOME_LEVEL, RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
@@ -317,11 +317,22 @@ class Transactions:
 
     def _conclude(self, identity: TransactionId, *, committed: bool) -> TransactionOutcome:
         """End a three-phase transaction, and store its outcome for notifying the other groups."""
-        outcome = COMMITTED if committed else ABORTED
         others = self._phases.others(identity.number)
         self._end(identity, committed)
-        self._decisions.record(identity, outcome, self.stamp, others)
-        return outcome
+        if committed:
+            self._decisions.record(identity, COMMITTED, self.stamp, others)
+            return COMMITTED
+        self._record_abort(identity, others)
+        return ABORTED
+
+    def _record_abort(self, identity: TransactionId, participants: tuple[GroupId, ...]) -> None:
+        if self.level >= ABORT_BACKLOG_LEVEL:
+            # Aborts accumulate without limit while a participant is unavailable. Omitting the
+            # notification is safe in both protocols, because it could also arrive before the
+            # prepare. The participant then resolves the transaction when that has stalled.
+            capacity = self._config.transactions_max // 2
+            participants = self._decisions.with_capacity(participants, capacity)
+        self._decisions.record(identity, ABORTED, self.stamp, participants)
 
     # --- As the primary ---
 
@@ -380,7 +391,7 @@ class Transactions:
         identity = decide.transaction
         participants = tuple(decide.participants)
         if not decide.commit:
-            self._decisions.record(identity, ABORTED, self.stamp, participants)
+            self._record_abort(identity, participants)
             return ABORTED
         try:
             if self._deadline_is_too_far(identity):
@@ -397,7 +408,7 @@ class Transactions:
             # because those groups have locked the keys.
             part = self._make_intents(decide.part, budget)
         except Rejection:
-            self._decisions.record(identity, ABORTED, self.stamp, participants)
+            self._record_abort(identity, participants)
             raise
         if participants:
             self._versions.timeline.author = self._author(identity)

@@ -18,7 +18,7 @@ simulator in ``tests/simulator`` does the same with nodes, networks and the real
 
 import random
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import (
@@ -30,6 +30,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
+from kvorum_proto.levels import ABORT_BACKLOG_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.state_machine import DeferredRequest
 from tests.unit.server.kv.kv_harness import Harness
@@ -47,6 +48,8 @@ it, or the transaction's locks could remain long after its client has died.
 """
 GREEDY_EVERY = 10
 """In one of every GREEDY_EVERY runs, a client uses FOREVER as its transaction deadline."""
+CROWDED_EVERY = 3
+"""In one of this many runs, ``transactions_max`` is so low that groups omit abort notifications."""
 SUSPENDED_MAX = 10_000
 """Milliseconds of log time; much longer than the retention of outcomes."""
 FAULT_FREE_ROUNDS = 5000
@@ -124,12 +127,21 @@ class Client:
         return part
 
 
+def _group(group: int, seed: int) -> Harness:
+    if seed % CROWDED_EVERY:
+        return Harness(CONFIG, group=group)
+    limit = random.Random(seed).randint(1, 3)
+    harness = Harness(replace(CONFIG, transactions_max=limit), group=group)
+    harness.level = ABORT_BACKLOG_LEVEL
+    return harness
+
+
 class CommitSimulation:
     """One simulation run. A test may replace ``groups`` with faulty ones before ``run``."""
 
     def __init__(self, seed: int, *, three_phases: bool) -> None:
         self.generator = random.Random(seed)
-        self.groups = {group: Harness(CONFIG, group=group) for group in GROUPS}
+        self.groups = {group: _group(group, seed) for group in GROUPS}
         self.messages: list[Message] = []
         self.in_flight: dict[int, set[bytes]] = {group: set() for group in GROUPS}
         self.claims = self.generator.random() < 0.5

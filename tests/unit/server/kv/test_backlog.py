@@ -3,6 +3,7 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import ABORT_BACKLOG_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.transactions.backlog import WINDOW
 from kvorum_server.kv.transactions.transaction import LISTED_MAX
@@ -51,3 +52,45 @@ def test_query_lists_only_the_oldest_transactions(unfinished):
     assert len(listed) == LISTED_MAX
     assert listed[0].transaction.number == identity("0").number
     assert len(group.machine.unfinished_transactions()) == LISTED_MAX + 1
+
+
+def abort_by_request(group, name, participant):
+    group.do(decided(name, participant))
+
+
+def abort_by_conflict(group, name, participant):
+    stale = wire.TransactionPart(reads=[wire.KeyRead(key=b"absent", mod_revision=1)])
+    group.apply(decide(stale, name, participants=(participant,)))
+
+
+def abort_in_three_phases(group, name, participant):
+    prepare = prepared(name, group.group)
+    prepare.prepare.participants.extend([group.group, participant])
+    group.apply(prepare, wire.Submission(drop=wire.Drop(transaction=identity(name))))
+
+
+@pytest.mark.parametrize("unavailable", [1, 8])
+@pytest.mark.parametrize("abort", [abort_by_request, abort_by_conflict, abort_in_three_phases])
+def test_aborts_for_unavailable_groups_leave_capacity_for_the_others(abort, unavailable):
+    group = Harness(Config(transactions_max=100))
+    group.level = ABORT_BACKLOG_LEVEL
+    for one in range(120):
+        abort(group, str(one), 10 + one % unavailable)
+    group.restart()
+    abort(group, "abort", UP)
+    commit = group.do(decide(puts(key="value"), "commit", participants=(UP, 10)))
+    assert commit.decide.outcome == wire.COMMITTED
+    notified = {
+        (request.group, request.command.finish.committed)
+        for request in group.machine.deferred_requests(LATE, ())
+    }
+    assert notified >= {(UP, False), (UP, True), (10, True)}
+    last = group.do(wire.Submission(recover=wire.Recover(transaction=identity("119"))))
+    assert last.recover.outcome == wire.ABORTED
+
+
+def test_every_abort_is_kept_below_level_8_as_in_release_0_5():
+    group = Harness(Config(transactions_max=10))
+    group.level = ABORT_BACKLOG_LEVEL - 1
+    group.apply(*(decided(str(one), DOWN) for one in range(12)))
+    assert group.machine.usage()["transactions_max"] == 12
