@@ -8,7 +8,7 @@ replayed instead. The result is built in a temporary database, and nothing else 
 ``Salvage.install``.
 """
 
-import tempfile
+import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -73,6 +73,7 @@ REMEDY = (
 
 KEYS_SHOWN_MAX = 20
 
+_STAGING_DIRECTORY = "salvage.tmp"
 _REPLACED = "`kvorum-server recover` has replaced this state"
 
 _UNEVEN_TABLES = (Table.META, Table.HISTORY, Table.EVENT, Table.VALUE)
@@ -124,8 +125,12 @@ def salvaged(
                 raise ToolError(f"{donor} belongs to another cluster than {data}; check --also")
             copies += _copies_in(donor, log, stack, unopened)
             logs += log.replicas.values()
-        staging = stack.enter_context(tempfile.TemporaryDirectory(prefix="salvage-", dir=data))
-        engine = stack.enter_context(closing(RocksEngine(Path(staging), Config())))
+        staging = data / _STAGING_DIRECTORY
+        if staging.exists():  # left by a killed salvage, because `data` is locked
+            shutil.rmtree(staging)
+        staging.mkdir(mode=0o700)
+        stack.callback(shutil.rmtree, staging)
+        engine = stack.enter_context(closing(RocksEngine(staging, Config())))
         salvage = Salvage(data, check, bootstrap, engine, unopened)
         for group in sorted({log.group for log in logs}):
             group_logs = [log for log in logs if log.group == group]

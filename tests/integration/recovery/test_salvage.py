@@ -329,6 +329,19 @@ def test_salvage_of_an_intact_state_keeps_its_revision_and_leaves_no_file(single
     assert set(node.data.rglob("*")) == before
 
 
+def test_salvage_deletes_the_temporary_database_of_a_killed_salvage(single, tmp_path):
+    (node,) = single.nodes
+    before = set(node.data.rglob("*"))
+    killed = tmp_path / "killed"
+    with stopped_node(node.data) as (_, check):
+        bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
+        with salvaged(node.data, check, bootstrap, []):
+            shutil.copytree(node.data, killed)
+    with stopped_node(killed) as (_, check), salvaged(killed, check, bootstrap, []) as salvage:
+        assert salvage.losses == []
+    assert {node.data / path.relative_to(killed) for path in killed.rglob("*")} == before
+
+
 async def test_salvage_names_the_keys_whose_commands_run_again(single):
     (node,) = single.nodes
     node.start()
