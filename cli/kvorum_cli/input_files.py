@@ -18,10 +18,12 @@ def input_name(file: str | Path) -> str:
     return "standard input" if str(file) == STANDARD_INPUT else str(file)
 
 
-def standard_output() -> BinaryIO:
+def standard_output(alternative: str = "a file name") -> BinaryIO:
     """Return standard output for data that must not be discarded. Raise Stop if it is closed."""
     if sys.__stdout__ is None:  # `main.py` has replaced `sys.stdout` with the null device
-        raise Stop(Exit.INPUT_OUTPUT, "standard output is closed; redirect it, or give a file name")
+        raise Stop(
+            Exit.INPUT_OUTPUT, f"standard output is closed; redirect it, or give {alternative}"
+        )
     return sys.stdout.buffer
 
 

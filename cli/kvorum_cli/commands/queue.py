@@ -22,6 +22,7 @@ from kvorum_cli.commands.lock import command_argument, environment, ttl_option, 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import released_after_failure, run_while_held
+from kvorum_cli.input_files import standard_output
 from kvorum_cli.internals import JobState
 from kvorum_cli.settings import (
     Command,
@@ -129,6 +130,8 @@ def pop(
     COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
     above 1 means that an earlier attempt failed.
     """
+    if not command:
+        standard_output("a command")  # fail before the job is taken
 
     async def run(client: AsyncClient) -> int:
         source = client.queue(

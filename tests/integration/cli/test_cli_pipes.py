@@ -112,6 +112,13 @@ def test_closed_standard_output_is_an_error(kvorum: Shell, command: str) -> None
     assert "standard output is closed" in output
 
 
+def test_queue_pop_with_closed_standard_output_keeps_the_job(kvorum: Shell) -> None:
+    kvorum("queue", "push", "mail", "hello")
+    output = bash(kvorum, "kvorum queue pop mail >&-", code=Exit.INPUT_OUTPUT)
+    assert "standard output is closed" in output
+    assert bash(kvorum, "kvorum queue pop mail") == "hello\n"
+
+
 def test_cron_recipe_runs_the_job_once_and_reports_other_errors(kvorum: Shell) -> None:
     script = recipe("guide/coordination.md", "cron/").replace("./report", "echo ran")
     script = f"date() {{ echo 2026-03-01; }}\n{script}"
