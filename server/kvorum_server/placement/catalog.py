@@ -486,7 +486,7 @@ class CatalogMachine:
                     raise CatalogRejection(self._too_old_message(submission.join_member.name))
                 roster.join(submission.join_member, index)
             case "promote_member":
-                roster.promote(submission.promote_member.name, index)
+                roster.promote(submission.promote_member.name, index, level=self._level)
             case "remove_member":
                 roster.remove(submission.remove_member.name, index, level=self._level)
             case "drain_member":

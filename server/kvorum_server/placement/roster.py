@@ -20,7 +20,12 @@ from kvorum_proto.command_pb2 import (
     ReplaceMember,
     Seat,
 )
-from kvorum_proto.levels import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, REPLICAS_LEVEL
+from kvorum_proto.levels import (
+    EXPECTED_FIRST_LEVEL,
+    EXPECTED_VOTERS_LEVEL,
+    INITIAL_LEVEL,
+    REPLICAS_LEVEL,
+)
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, initial_configurations
 from kvorum_server.state_machine import CatalogRejection
@@ -139,18 +144,19 @@ class Roster:
         if len(self.members) + len(others) >= MEMBERS_MAX:
             raise CatalogRejection(f"a cluster has at most {MEMBERS_MAX} members; remove one first")
         if not command.learner and not self.is_spread:
-            self._check_voters([expected for expected in others if not expected.replaces])
+            self._check_voters(others)
         self.expected[command.name] = ExpectedMember(
             name=command.name, address=command.address, learner=command.learner
         )
 
-    def _check_voters(self, expected: Iterable[ExpectedMember]) -> None:
+    def _check_voters(
+        self, expected: Iterable[ExpectedMember], remedy: str = "add the node as a learner"
+    ) -> None:
         voters = sum(not member.learner for member in self._staying())
-        voters += sum(not newcomer.learner for newcomer in expected)
+        voters += sum(not (newcomer.learner or newcomer.replaces) for newcomer in expected)
         if voters >= VOTERS_MAX:
             raise CatalogRejection(
-                f"a group can have at most {VOTERS_MAX} voters and already has {voters}; add the "
-                "node as a learner"
+                f"a group can have at most {VOTERS_MAX} voters and already has {voters}; {remedy}"
             )
 
     def _check_address(self, address: str, name: str) -> None:
@@ -249,7 +255,7 @@ class Roster:
         placement.seats.append(Seat(identity=identity, voter=voter, replaces=replaces))
         placement.version = version
 
-    def promote(self, name: str, version: int) -> None:
+    def promote(self, name: str, version: int, *, level: int = INITIAL_LEVEL) -> None:
         expected = self.expected.get(name)
         if expected is not None and self.named(name) is None:
             raise CatalogRejection(
@@ -261,7 +267,10 @@ class Roster:
         if not member.learner:
             return
         if not self.is_spread:
-            self._check_voters(())
+            if level >= EXPECTED_VOTERS_LEVEL:
+                self._check_voters(self.expected.values(), "remove a voter first")
+            else:
+                self._check_voters(())
         member.learner = False
         self.fill_catalog(version)
         for placement in self.placements.values():

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from kvorum_proto.command_pb2 import AddMember, GroupReport, JoinMember, ReplaceMember
+from kvorum_proto.levels import EXPECTED_VOTERS_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
 from kvorum_server.placement.roster import VOTERS_MAX, Roster
 from kvorum_server.state_machine import CatalogRejection
@@ -199,6 +200,19 @@ def test_voters_are_limited() -> None:
     ):
         scenario.add("n8")
     scenario.add("n8", learner=True)
+
+
+def test_promotion_counts_the_voters_that_have_not_joined_yet() -> None:
+    scenario = Scenario(VOTERS_MAX - 1)
+    scenario.add("learner", learner=True)
+    scenario.join("learner", 100)
+    scenario.add("expected")
+    with pytest.raises(CatalogRejection, match="already has 7; remove a voter first"):
+        scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
+    scenario.remove("expected")
+    scenario.replace("n1", "successor")  # adds no voter
+    scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
+    assert sum(scenario.seats().values()) == VOTERS_MAX
 
 
 def test_expected_node_can_be_removed() -> None:
