@@ -725,10 +725,11 @@ class KvMachine:
             due.append(Submission(compact=Compact(revision=revision)))
         if self.unfinished:
             self._leases.stalled_until = log_time
-        # A full disk may have space for the history of only one step of deletes (see
-        # `space_admission`).
-        steps = 1 if self.pacing.is_active else self.ttl_pacing.expiry_steps
-        leases = self._leases.due(log_time, steps)
+        leases = self._leases.due(log_time, self.ttl_pacing.expiry_steps)
+        if self.pacing.is_active:
+            # A full disk may have space for the history of only one step of deletes (see
+            # `space_admission`).
+            leases = leases[: self._leases.due_max]
         self.ttl_pacing.update(self._leases.lag_ms, len(leases), self._leases.due_max)
         if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))

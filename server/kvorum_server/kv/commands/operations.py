@@ -270,6 +270,8 @@ class Operations:
             # together.
             if budget.keys_left < min(keys_max, lease.keys):
                 break
+            if lease.is_ending:
+                self._leases.defer(identity, lease)
             self._end_lease(identity, lease.keys, budget)
         result.done.SetInParent()
 

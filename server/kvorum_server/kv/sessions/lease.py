@@ -170,8 +170,8 @@ class LeaseTable:
         self.stalled_until = 0
         """On the leader: the last log time at which a sweep delayed the following entries."""
         self._postponed: dict[int, int] = {}
-        """The earliest expiry of each lease whose grant a sweep has delayed. It is not replicated,
-        and affects only ``due``.
+        """The earliest expiry of each lease whose grant a sweep has delayed, or that was passed
+        to ``defer``. It is not replicated, and affects only ``due``.
         """
         self._reserved_keys: dict[int, int] = {}
         """The number of keys that prepared transactions will attach, by lease."""
@@ -507,7 +507,8 @@ class LeaseTable:
     # --- Expiry ---
 
     def due(self, log_time: int, steps: int = 1) -> list[int]:
-        """Return up to `steps` times ``due_max`` leases that have expired or are being revoked.
+        """Return up to `steps` times ``due_max`` leases that have expired or are being revoked, or
+        more after ``defer``.
 
         Later calls return them again, because the proposal to delete them may be lost.
         """
@@ -527,13 +528,29 @@ class LeaseTable:
                 heap.push(due_at, identity)
             else:
                 found[identity] = due_at
-        for identity, deadline in found.items():
-            heap.push(deadline, identity)
-        earliest = min(found.values()) if found else log_time
+        earliest = log_time
+        ttls_max = steps * self.due_max
+        for identity, due_at in found.items():
+            heap.push(due_at, identity)
+            lease = self._leases[identity]
+            earliest = min(earliest, lease.deadline if lease.is_ending else due_at)
+            if not lease.is_ending:  # otherwise its keys may be locked
+                ttls_max -= 1
         self.lag_ms = max(log_time - earliest, self._ttls.lag_ms(log_time))
         # Granted leases come first, so that a backlog of keys with a TTL does not delay the next
         # holder of a lock.
-        return list(found) + self._ttls.due(log_time, steps * self.due_max - len(found))
+        return list(found) + self._ttls.due(log_time, ttls_max)
+
+    def defer(self, identity: int, lease: LeaseState) -> None:
+        """Make ``due`` continue behind a lease whose keys have outlasted an attempt to delete them.
+
+        Transactions can keep such keys locked for a whole outage. Their leases would then fill
+        every expiry command, and no other lease would expire.
+        """
+        if lease.is_indexed:
+            self._ttls.deferred = (lease.deadline, identity)
+        else:
+            self._postponed[identity] = self.stamp
 
     def may_have_overdue_keys(self, log_time: int) -> bool:
         """Return False if no private lease has expired. Between entries, the result depends only
@@ -573,7 +590,8 @@ class LeaseTable:
             identity, 0 if before is None else before.owner, 0 if lease is None else lease.owner
         )
         was_postponed = False
-        if lease is None or lease.is_ending:
+        was_ending = before is not None and before.is_ending
+        if lease is None or (lease.is_ending and not was_ending):
             was_postponed = self._postponed.pop(identity, 0) > 0
         if lease is None:
             self._leases.pop(identity, None)

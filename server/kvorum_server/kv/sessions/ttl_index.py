@@ -33,6 +33,7 @@ class TtlIndex:
         "_space",
         "_stored",
         "counts",
+        "deferred",
         "total",
     )
 
@@ -50,6 +51,8 @@ class TtlIndex:
         """No deadline row has a lower key. Scans start here, to skip the engine's tombstones."""
         self._first_exists = False
         """Whether ``_first`` is known to be the key of a row."""
+        self.deferred = (0, 0)
+        """The deadline and id that ``LeaseTable.defer`` has set last. They are not replicated."""
         self.counts = self._load_counts()
         """The number of leases by owner, including owner 0."""
         self.total = sum(self.counts.values())
@@ -128,14 +131,27 @@ class TtlIndex:
         return keys
 
     def due(self, log_time: int, count_max: int) -> list[int]:
-        """Return up to `count_max` expired leases, earliest first."""
+        """Return up to `count_max` expired leases, earliest first. If none of them is later than
+        ``deferred``, add as many of the leases that follow it.
+        """
         end = self._deadline_prefix + TTL_INDEX.pack(log_time + 1, 0)
         if not self.total or not count_max or end <= self._first:
             return []
-        keys = [key for key, _ in islice(self._overlay.scan(self._first, end), count_max)]
+        keys = self._first_keys(end, count_max)
+        deferred = self._deadline_prefix + TTL_INDEX.pack(*self.deferred)
+        if len(keys) == count_max and keys[-1] <= deferred < end:
+            keys += self._keys(deferred + b"\x00", end, count_max)
+        return [_second(key) for key in keys]
+
+    def _first_keys(self, end: bytes, count_max: int) -> list[bytes]:
+        """Return the first deadline rows before `end`, and update ``_first``."""
+        keys = self._keys(self._first, end, count_max)
         self._first = keys[0] if keys else end
         self._first_exists = bool(keys)
-        return [_second(key) for key in keys]
+        return keys
+
+    def _keys(self, start: bytes, end: bytes, count_max: int) -> list[bytes]:
+        return [key for key, _ in islice(self._overlay.scan(start, end), count_max)]
 
     def has_due(self, log_time: int) -> bool:
         """Return whether a stored lease has expired. Most calls read no row."""
@@ -144,7 +160,8 @@ class TtlIndex:
         end = self._deadline_prefix + TTL_INDEX.pack(log_time + 1, 0)
         # `_first` is only a lower bound. This search moves it to a row, or beyond `end`.
         if self._first < end and not self._first_exists:
-            self.due(log_time + LOOKAHEAD_MS, 1)
+            ahead = self._deadline_prefix + TTL_INDEX.pack(log_time + LOOKAHEAD_MS + 1, 0)
+            self._first_keys(ahead, 1)
         return self._first < end
 
     def lag_ms(self, log_time: int) -> int:

@@ -13,9 +13,10 @@ from kvorum_proto.command_pb2 import BUSY, CONFLICT, LOCKED, Get, Put, Query, Su
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.overdue import named_keys
 from kvorum_server.kv.commands.ttl_pacing import LAG_MS_MAX, TtlPacing
+from kvorum_server.kv.sessions.lease import timestamp_command
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_processes
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.transaction_setup import OTHER, finish, prepare
+from tests.unit.server.kv.transaction_setup import OTHER, finish, prepare, puts
 
 DEADLINE = 1010
 GET = Query(get=Get(key=b"a"))
@@ -70,6 +71,48 @@ def test_locked_overdue_key_stays_until_its_release():
     assert group.do(prepare(READ, "u"), stamp=DEADLINE).error.code == LOCKED
     assert group.get(b"a") == b"7"
     assert group.apply(finish(), INCREMENT)[1].increment.value == 1
+
+
+def put_expiring(group, keys, is_granted):
+    for key in keys:
+        put = Put(key=key, ttl_ms=1000)
+        if is_granted:
+            grant = group.do(Submission(lease_grant=wire.LeaseGrant(ttl_ms=1000)))
+            put = Put(key=key, lease=grant.lease_grant.lease)
+        group.do(Submission(put=put))
+
+
+def run_maintenance(group, ticks_per_commit):
+    for _ in range(20):
+        # The leader discards the proposals of the ticks in which an expiry is in flight.
+        stamps = [group.stamp + 100 * tick for tick in range(1, ticks_per_commit + 1)]
+        proposals = [group.machine.maintenance(stamp) for stamp in stamps]
+        group.apply(timestamp_command(), *proposals[0], stamp=stamps[-1])
+
+
+@pytest.mark.parametrize("ticks_per_commit", [1, 2, 3])
+@pytest.mark.parametrize("others_are_granted", [False, True])
+@pytest.mark.parametrize("are_granted", [False, True])
+@pytest.mark.parametrize("count", [4, 9])
+def test_locked_overdue_keys_do_not_stop_the_expiry_of_others(
+    count, are_granted, others_are_granted, ticks_per_commit
+):
+    group = Harness(Config(range_keys_max=4), group=OTHER)
+    group.level = 8
+    locked = [b"locked %d" % number for number in range(count)]
+    put_expiring(group, locked, are_granted)
+    for key in locked:
+        assert group.do(prepare(puts(**{key.decode(): "new"}), key.decode())).HasField("done")
+    others = [b"other %d" % number for number in range(6)]
+    put_expiring(group, others, others_are_granted)
+    everything = wire.Range(key=b"a", range_end=b"z", ignores_locks=True)
+    start = group.stamp = group.stamp + 1000
+    run_maintenance(group, ticks_per_commit)
+    assert group.keys(everything) == locked
+    assert group.machine.expiry_lag_ms >= group.stamp - start
+    group.apply(*(finish(key.decode(), committed=False) for key in locked))
+    run_maintenance(group, ticks_per_commit)
+    assert group.keys(everything) == []
 
 
 @pytest.mark.parametrize(
