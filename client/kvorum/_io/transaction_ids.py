@@ -2,12 +2,15 @@
 
 import asyncio
 
+from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
 from kvorum_proto.command_pb2 import TransactionId
 from kvorum_proto.wire.transaction_ids import NUMBER_BYTES
 
 LIFETIME_SECONDS_MAX = 30.0
 """The longest life of a commit attempt, and therefore of the locks of a crashed client."""
+LOG_TIME_ERROR_SECONDS = 1.0
+"""The allowance for the error of two estimates of a log time."""
 
 
 async def new_identity(
@@ -26,3 +29,17 @@ async def new_identity(
         primary=primary,
         not_after=log_time + int(lifetime * 1000),
     )
+
+
+async def has_log_time_gone_back(caller: Caller, identity: TransactionId, deadline: float) -> bool:
+    """Return whether `identity` now expires later than `new_identity` intended for `deadline`.
+
+    If all replicas of an idle primary crash, its log time resumes from its last entry.
+    """
+    remaining = max(0.0, deadline - asyncio.get_running_loop().time())
+    try:
+        log_time = await caller.log_time(identity.primary, remaining)
+    except KvorumError:
+        return False
+    lifetime = min(remaining, LIFETIME_SECONDS_MAX) + LOG_TIME_ERROR_SECONDS
+    return identity.not_after > log_time + lifetime * 1000

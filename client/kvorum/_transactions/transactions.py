@@ -54,7 +54,7 @@ from kvorum._errors import (
 from kvorum._interrupts import acquire_into, is_interrupt
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
-from kvorum._io.transaction_ids import new_identity
+from kvorum._io.transaction_ids import has_log_time_gone_back, new_identity
 from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
 from kvorum._kv.fence import Fence, check_cluster, find_loss
 from kvorum._kv.jobs import AnyJob, Completion
@@ -802,10 +802,11 @@ class Transaction:
         primary = primary_of(parts)
         # Convert the deadline to `clock`, which unlike the loop's clock runs during a suspend.
         until = clock() + deadline - asyncio.get_running_loop().time()
-        self._identity = await new_identity(self._caller, primary, deadline, retries.ticket)
+        identity = await new_identity(self._caller, primary, deadline, retries.ticket)
+        self._identity = identity
         # A single group commits in one step, which the 2PC coordinator does.
         protocol: Protocol = self._protocol if len(parts) > 1 else "2pc"
-        coordinator = COORDINATORS[protocol](self._identity, parts)
+        coordinator = COORDINATORS[protocol](identity, parts)
         try:
             while messages := coordinator.messages():
                 # A client that was suspended between rounds must stop: the groups may have aborted.
@@ -815,12 +816,21 @@ class Transaction:
                 for message in messages.values():
                     message.may_reserve = retries.may_reserve
                 coordinator.answered(await send_round(self._caller, messages, seconds))
+        except LimitExceeded as error:
+            # A primary whose log time has gone back finds a valid timeout too long.
+            is_from_primary = primary in messages
+            if is_from_primary and await has_log_time_gone_back(self._caller, identity, deadline):
+                raise TransactionAborted(
+                    "the transaction was aborted because a partition restarted during the commit; "
+                    "nothing was written, so it is safe to retry"
+                ) from error
+            raise
         finally:
             self._caller.send_decision(primary, coordinator.last_message())
         # In two-phase commit, the primary has applied its part before it responds.
         unconfirmed = [group for group in parts if group != primary or protocol == "3pc"]
         appending = [group for group in unconfirmed if parts[group].shares_appends]
-        await until_appended(self._caller, self._identity, appending, deadline)
+        await until_appended(self._caller, identity, appending, deadline)
 
 
 class _CheckedPage(Iterator[Item]):

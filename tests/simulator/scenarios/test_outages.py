@@ -665,3 +665,31 @@ def test_failed_writes_are_freed_behind_a_write_with_a_long_timeout():
 
     with quiet_cluster() as setup:
         setup.enter(program).start()
+
+
+@pytest.mark.parametrize(("idle", "timeout"), [(40, 30), (58, 5)])
+def test_commit_is_retried_if_a_crash_sets_the_log_time_back(idle, timeout):
+    """An idle partition resumes from its last entry, so the commit's deadline seems too distant."""
+    attempts = []
+
+    async def program(process):
+        (node,) = setup.cluster.nodes
+
+        async def add(t):
+            await t.get_many(list("abcd"))
+            for key in "abcd":
+                t.increment(key)
+            if not attempts:
+                process.loop.call_later(0.001, lambda: node.crash(power_loss=False))
+                process.loop.call_later(1, node.start)
+            attempts.append(t)
+
+        async with process.client(timeout=timeout) as kv:
+            await kv.put_many(dict.fromkeys("abcd", "1"))
+            await asyncio.sleep(idle)
+            await kv.run_transaction(add)
+            assert [(await kv.get(key)).value for key in "abcd"] == [b"2"] * 4
+
+    with quiet_cluster(partitions=2, config=Config(), delay_min=4 * MILLISECOND) as setup:
+        setup.enter(program).start()
+    assert len(attempts) == 2
