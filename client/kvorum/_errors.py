@@ -238,6 +238,8 @@ class Locked(KvorumError):
 
     _has_yielded = False
     """Whether the leader rejected the request in favor of others in its lock queue."""
+    _is_from_wait = False
+    """Whether the wait for a lock, permit or leadership timed out, not a request for keys."""
     _may_be_prepared = False
     """Whether an earlier copy of the rejected prepare request may hold locks."""
 

@@ -10,6 +10,7 @@ from kvorum._errors import (
     DeadlineExceeded,
     LeaseLost,
     LeaseNotFound,
+    Locked,
     StaleToken,
     TransactionAborted,
     Unavailable,
@@ -40,7 +41,7 @@ async def run_while_leading(
     """Call `function` once this client has won `election`, and return the function's result.
 
     `value` is published as the leader's value. If the leadership is lost, or the campaign or the
-    function raises one of `OUTAGES`, campaign again and call the function again. Once `stop` is
+    function meets an outage, campaign again and call the function again. Once `stop` is
     set, return None instead of campaigning.
     """
     while not stop.is_set():
@@ -57,8 +58,7 @@ async def run_while_leading(
             # has acquired. That is the function's own error.
             is_leading = has_started and not leadership.lost.is_set()
             errors = _ungrouped(error)
-            expected = OUTAGES if is_leading else OUTAGES + LOSSES
-            if not all(isinstance(leaf, expected) for leaf in errors):
+            if not all(map(_is_outage if is_leading else _is_outage_or_loss, errors)):
                 raise
             LOGGER.warning("campaigning again in %r: %s", election, errors[0])
         await asyncio.sleep(PAUSE_SECONDS)
@@ -108,10 +108,21 @@ async def _run_in_own_task(
         try:
             await task
         except Exception as error:  # raised again unless it is an outage or a loss
-            if not all(isinstance(leaf, OUTAGES + LOSSES) for leaf in _ungrouped(error)):
+            if not all(map(_is_outage_or_loss, _ungrouped(error))):
                 raise
         raise
     return task.result()
+
+
+def _is_outage(error: BaseException) -> bool:
+    if isinstance(error, Locked):
+        # A transaction keeps its keys locked for seconds if its client or its primary fails.
+        return not error._is_from_wait
+    return isinstance(error, OUTAGES)
+
+
+def _is_outage_or_loss(error: BaseException) -> bool:
+    return _is_outage(error) or isinstance(error, LOSSES)
 
 
 def _ungrouped(error: BaseException) -> list[BaseException]:
@@ -126,7 +137,7 @@ def underlying_interrupt(error: BaseException) -> BaseException | None:
     """
     # `run_while_leading` campaigns again after an outage or a lost lease. If such an error hid an
     # interrupt, the function would run again although the user has tried to stop it.
-    context = error.__context__ if isinstance(error, OUTAGES + LOSSES) else None
+    context = error.__context__ if _is_outage_or_loss(error) else None
     while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):
         context = context.__context__
     return context

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from kvorum._errors import KvorumError
+from kvorum._errors import KvorumError, Locked
 from kvorum._operations import as_timeout
 from kvorum._types import Duration
 
@@ -66,6 +66,9 @@ async def wait_timeout(
 
 
 def timed_out(error: type[KvorumError], message: str, seconds: float) -> KvorumError:
-    return error(
+    failure = error(
         f"the wait timed out: {message} for {seconds:g} s; try again, or use a longer timeout"
     )
+    if isinstance(failure, Locked):
+        failure._is_from_wait = True
+    return failure

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from kvorum import Client, LockLost, TransactionAborted, Unavailable
+from kvorum import Client, Locked, LockLost, TransactionAborted, Unavailable
 from kvorum._recipes import leader_job
 from tests.kit.cluster import eventually
 
@@ -118,6 +118,16 @@ async def test_outage_in_a_task_group_restarts_the_job_but_other_errors_do_not(k
     with pytest.raises(ExceptionGroup) as raised:
         await kv.run_as_leader("job", job)
     assert raised.group_contains(ZeroDivisionError)
+
+
+async def test_timeout_of_an_inner_lock_ends_the_call(kv):
+    async def job(leadership):
+        async with kv.lock("taken", timeout=0):
+            pytest.fail("the lock is taken")
+
+    async with kv.lock("taken"):
+        with pytest.raises(Locked, match="held by others"):
+            await kv.run_as_leader("job", job)
 
 
 def test_blocking_job_exits_even_if_the_cleanup_meets_an_outage(cluster):

@@ -693,3 +693,31 @@ def test_commit_is_retried_if_a_crash_sets_the_log_time_back(idle, timeout):
     with quiet_cluster(partitions=2, config=Config(), delay_min=4 * MILLISECOND) as setup:
         setup.enter(program).start()
     assert len(attempts) == 2
+
+
+def test_leader_job_restarts_if_a_crashed_client_has_locked_its_key():
+    runs = []
+
+    async def commit(process):
+        async with process.client() as kv, kv.transaction(timeout=3) as t:
+            for key in "abcdef":
+                t.put(key, "abandoned")
+
+    async def program(process):
+        async def job(leadership):
+            runs.append(leadership)
+            for key in "abcdef":
+                await kv.put(key, "written")
+            return "done"
+
+        async with process.client(timeout=1) as kv:
+            victim = setup.enter(commit)
+            victim.start()
+            while not setup.open_transactions():
+                await asyncio.sleep(0.001)
+            victim.kill()
+            assert await kv.run_as_leader("job", job) == "done"
+
+    with quiet_cluster(partitions=4, delay_min=4 * MILLISECOND) as setup:
+        setup.enter(program).start()
+    assert len(runs) > 1
