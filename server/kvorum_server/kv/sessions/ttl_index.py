@@ -4,6 +4,7 @@ These *indexed* leases exist from feature level 7. Memory holds only a count for
 neither the memory use nor the time of a restart grows with the number of these keys.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice
 
@@ -131,16 +132,17 @@ class TtlIndex:
         return keys
 
     def due(self, log_time: int, count_max: int) -> list[int]:
-        """Return up to `count_max` expired leases, earliest first. If none of them is later than
-        ``deferred``, add as many of the leases that follow it.
+        """Return up to `count_max` expired leases, earliest first. For each of them that is not
+        later than ``deferred``, and so may be locked, add one of the leases that follow.
         """
         end = self._deadline_prefix + TTL_INDEX.pack(log_time + 1, 0)
         if not self.total or not count_max or end <= self._first:
             return []
         keys = self._first_keys(end, count_max)
         deferred = self._deadline_prefix + TTL_INDEX.pack(*self.deferred)
-        if len(keys) == count_max and keys[-1] <= deferred < end:
-            keys += self._keys(deferred + b"\x00", end, count_max)
+        extra = bisect_right(keys, deferred)
+        if extra and len(keys) == count_max and deferred < end:
+            keys += self._keys(max(deferred, keys[-1]) + b"\x00", end, extra)
         return [_second(key) for key in keys]
 
     def _first_keys(self, end: bytes, count_max: int) -> list[bytes]:

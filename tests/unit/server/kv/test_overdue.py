@@ -82,8 +82,8 @@ def put_expiring(group, keys, is_granted):
         group.do(Submission(put=put))
 
 
-def run_maintenance(group, ticks_per_commit):
-    for _ in range(20):
+def run_maintenance(group, ticks_per_commit, commits=20):
+    for _ in range(commits):
         # The leader discards the proposals of the ticks in which an expiry is in flight.
         stamps = [group.stamp + 100 * tick for tick in range(1, ticks_per_commit + 1)]
         proposals = [group.machine.maintenance(stamp) for stamp in stamps]
@@ -113,6 +113,18 @@ def test_locked_overdue_keys_do_not_stop_the_expiry_of_others(
     group.apply(*(finish(key.decode(), committed=False) for key in locked))
     run_maintenance(group, ticks_per_commit)
     assert group.keys(everything) == []
+
+
+def test_locked_overdue_keys_do_not_slow_down_the_expiry_of_others():
+    group = Harness(Config(range_keys_max=4), group=OTHER)
+    group.level = 8
+    put_expiring(group, [b"a", b"b", b"c"], is_granted=False)
+    group.do(prepare(puts(a="new", b="new", c="new")))
+    put_expiring(group, [b"other %d" % number for number in range(20)], is_granted=False)
+    group.stamp += 1000
+    run_maintenance(group, 1, commits=2)  # these find out that the keys stay locked
+    (expiry,) = group.machine.maintenance(group.stamp)
+    assert len(expiry.lease_expire.leases) == 3 + 4
 
 
 @pytest.mark.parametrize(
