@@ -124,7 +124,9 @@ ABORT_BACKLOG_LEVEL: Final = 8
 ARCHIVE_REPORTS_LEVEL: Final = 8
 """The catalog stores a report for each archive, with its damage and its last gap."""
 EXPECTED_VOTERS_LEVEL: Final = 8
-"""The limit on voters for a promotion includes the nodes that were added but have not joined."""
+"""The limit on voters for a promotion includes the nodes that were added but have not joined. A
+promotion also applies to the member's pending replacement.
+"""
 EXPIRY_HISTORY_LEVEL: Final = 8
 """The history records the lease of each write, and the expiry of each TTL that a change removes."""
 FORMAT_5_LEVEL: Final = 8

@@ -268,10 +268,14 @@ class Roster:
             return
         if not self.is_spread:
             if level >= EXPECTED_VOTERS_LEVEL:
-                self._check_voters(self.expected.values(), "remove a voter first")
+                self._check_voters(self.expected.values(), "remove a voter or a pending join first")
             else:
                 self._check_voters(())
         member.learner = False
+        if level >= EXPECTED_VOTERS_LEVEL:
+            for newcomer in self.expected.values():
+                if newcomer.replaces == member.identity:
+                    newcomer.learner = False
         self.fill_catalog(version)
         for placement in self.placements.values():
             if placement.group == CATALOG_GROUP or self.is_spread:

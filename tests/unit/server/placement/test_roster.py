@@ -207,12 +207,24 @@ def test_promotion_counts_the_voters_that_have_not_joined_yet() -> None:
     scenario.add("learner", learner=True)
     scenario.join("learner", 100)
     scenario.add("expected")
-    with pytest.raises(CatalogRejection, match="already has 7; remove a voter first"):
+    with pytest.raises(CatalogRejection, match="already has 7; remove a voter"):
         scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
     scenario.remove("expected")
     scenario.replace("n1", "successor")  # adds no voter
     scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
     assert sum(scenario.seats().values()) == VOTERS_MAX
+
+
+def test_replacement_of_a_promoted_learner_counts_as_a_voter() -> None:
+    scenario = Scenario(VOTERS_MAX - 1)
+    scenario.add("learner", learner=True)
+    scenario.join("learner", 100)
+    scenario.replace("learner", "successor")
+    scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
+    scenario.join("successor", 101)
+    assert not scenario.roster.members[101].learner
+    with pytest.raises(CatalogRejection, match="already has 7"):
+        scenario.add("n8")
 
 
 def test_expected_node_can_be_removed() -> None:
