@@ -32,6 +32,8 @@ class KvorumError(Exception):
     """The error code that the node returned, for gateways that forward it."""
     _rule = ""
     """The name of the limit or rule that the request violated (see `kvorum_proto.wire.rules`)."""
+    _is_timeout = False
+    """Whether `run_transaction` has raised this error of an attempt because its time ran out."""
 
     def __str__(self) -> str:
         return shorten(super().__str__())

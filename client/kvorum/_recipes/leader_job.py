@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from typing import TypeVar
 
 from kvorum._errors import (
+    Conflict,
     DeadlineExceeded,
     LeaseLost,
     LeaseNotFound,
@@ -118,7 +119,8 @@ def _is_outage(error: BaseException) -> bool:
     if isinstance(error, Locked):
         # A transaction keeps its keys locked for seconds if its client or its primary fails.
         return not error._is_from_wait
-    return isinstance(error, OUTAGES)
+    # An outage that follows a conflict makes `run_transaction` time out with that `Conflict`.
+    return isinstance(error, OUTAGES) or (isinstance(error, Conflict) and error._is_timeout)
 
 
 def _is_outage_or_loss(error: BaseException) -> bool:

@@ -445,9 +445,9 @@ class RecipeMethods(KeyValue):
 
         If the leadership is lost, the function is cancelled, and it is called again once the client
         has won again. The same happens if the function raises `Unavailable`, `DeadlineExceeded`,
-        `UnknownOutcome`, `TransactionAborted`, `Locked` for a key that a transaction has locked, or
-        a group of only these. Any other exception ends the call. In all cases the client resigns
-        first.
+        `UnknownOutcome`, `TransactionAborted`, `Locked` for a key that a transaction has locked,
+        the `Conflict` of a `run_transaction` that has timed out, or a group of only these. Any
+        other exception ends the call. In all cases the client resigns first.
 
         A thread cannot be cancelled. With the blocking `Client`, the function runs in the calling
         thread, and must return when `leadership.lost` is set.

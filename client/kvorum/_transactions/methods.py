@@ -203,10 +203,12 @@ class TransactionMethods(KeyValue):
                     else:
                         read_failures = 0
                     if not may_repeat or not await retries.wait(attempted, error):
+                        error._is_timeout = may_repeat
                         raise
                     attempts += 1
                 except DeadlineExceeded as error:
                     if last_error is not None and retries.budget.is_exhausted:
+                        last_error._is_timeout = True
                         raise last_error from error  # more informative than the timeout
                     raise
 

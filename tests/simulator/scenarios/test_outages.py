@@ -721,3 +721,32 @@ def test_leader_job_restarts_if_a_crashed_client_has_locked_its_key():
     with quiet_cluster(partitions=4, delay_min=4 * MILLISECOND) as setup:
         setup.enter(program).start()
     assert len(runs) > 1
+
+
+@pytest.mark.parametrize("crash_after_ms", [12, 16, 20, 24, 30])
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_leader_job_restarts_if_an_outage_follows_a_conflict(is_fenced, crash_after_ms):
+    """`run_transaction` raises its last `Conflict` if the outage uses up the timeout."""
+    attempts = []
+
+    async def program(process):
+        (node,) = setup.cluster.nodes
+
+        async def collect(t):
+            await t.get("pending")
+            if not attempts:
+                await kv.increment("pending")
+                process.loop.call_later(crash_after_ms / 1000, lambda: node.crash(power_loss=False))
+                process.loop.call_later(6, node.start)
+            attempts.append(t)
+            t.put("report", "written")
+
+        async def job(leadership):
+            await kv.run_transaction(collect, holding=leadership if is_fenced else None)
+
+        async with process.client() as kv:
+            await kv.run_as_leader("job", job)
+            assert (await kv.get("report", timeout=10)).value == b"written"
+
+    with quiet_cluster(delay_min=4 * MILLISECOND) as setup:
+        setup.enter(program).start()
