@@ -223,8 +223,9 @@ class TransactionMethods(KeyValue):
 
         Returns:
             `"committed"`, `"aborted"`, `"pending"` or `"unknown"`. A pending transaction may still
-            commit, and is decided at the latest when it expires. The outcome is unknown once the
-            cluster has deleted the record, by default after ten minutes.
+            commit. It is decided at the latest when it expires, unless an outage delays that. The
+            outcome is unknown once the cluster has deleted the record, by default after ten
+            minutes.
 
         Raises:
             InvalidRequest: `transaction` is not a valid id.

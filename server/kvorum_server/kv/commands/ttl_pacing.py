@@ -25,7 +25,9 @@ LAG_MS_MAX: Final = 1000
 EXPIRED_PER_NEW_KEY: Final = 2
 
 EXPIRY_STEPS_MAX: Final = 4
-"""The most expiry commands in flight. Each one delays the commands that follow it."""
+"""The most expiry commands in flight, apart from those that ``LeaseTable.defer`` adds. Each one
+delays the commands that follow it.
+"""
 
 TRANSACTIONS: Final = (0, True)
 """The account of cross-partition transactions (see ``_debts``). No client has connection 0."""
