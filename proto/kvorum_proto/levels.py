@@ -125,7 +125,8 @@ ARCHIVE_REPORTS_LEVEL: Final = 8
 """The catalog stores a report for each archive, with its damage and its last gap."""
 EXPECTED_VOTERS_LEVEL: Final = 8
 """The limit on voters for a promotion includes the nodes that were added but have not joined. A
-promotion also applies to the member's pending replacement.
+promotion also applies to the member's pending replacement. When a member leaves, its pending
+replacements become learners if they would exceed the limit.
 """
 EXPIRY_HISTORY_LEVEL: Final = 8
 """The history records the lease of each write, and the expiry of each TTL that a change removes."""

@@ -484,7 +484,7 @@ class CatalogMachine:
             case "join_member":
                 if submission.join_member.supported_level < self._level:
                     raise CatalogRejection(self._too_old_message(submission.join_member.name))
-                roster.join(submission.join_member, index)
+                roster.join(submission.join_member, index, level=self._level)
             case "promote_member":
                 roster.promote(submission.promote_member.name, index, level=self._level)
             case "remove_member":

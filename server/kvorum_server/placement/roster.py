@@ -152,12 +152,15 @@ class Roster:
     def _check_voters(
         self, expected: Iterable[ExpectedMember], remedy: str = "add the node as a learner"
     ) -> None:
-        voters = sum(not member.learner for member in self._staying())
-        voters += sum(not (newcomer.learner or newcomer.replaces) for newcomer in expected)
+        voters = self._count_voters(expected)
         if voters >= VOTERS_MAX:
             raise CatalogRejection(
                 f"a group can have at most {VOTERS_MAX} voters and already has {voters}; {remedy}"
             )
+
+    def _count_voters(self, expected: Iterable[ExpectedMember]) -> int:
+        voters = sum(not member.learner for member in self._staying())
+        return voters + sum(not (newcomer.learner or newcomer.replaces) for newcomer in expected)
 
     def _check_address(self, address: str, name: str) -> None:
         for member in self._staying():
@@ -192,7 +195,7 @@ class Roster:
             replaces=old.identity,
         )
 
-    def join(self, command: JoinMember, version: int) -> None:
+    def join(self, command: JoinMember, version: int, *, level: int = INITIAL_LEVEL) -> None:
         """Add an expected node to the members. A repeated command changes nothing."""
         if command.identity in self.members:
             return
@@ -227,7 +230,7 @@ class Roster:
             if placement.group == CATALOG_GROUP or old is not None or not self.is_spread:
                 self._seat(placement, command.identity, expected, old, version)
         if old is not None:
-            self._take_seats(old, version)
+            self._take_seats(old, version, level)
 
     def _seat(
         self,
@@ -314,7 +317,7 @@ class Roster:
             self._seat(placement, successor.identity, ExpectedMember(), member, version)
         # With several partitions, the member keeps its replicas until the catalog leader has moved
         # them to other nodes (see `planner.py`).
-        self._take_seats(member, version, immediately=not self.is_spread)
+        self._take_seats(member, version, level, immediately=not self.is_spread)
 
     def successor(self, identity: NodeId, level: int) -> MemberInfo | None:
         """Return the member that takes over the only partition's replica if `identity` is removed.
@@ -396,13 +399,20 @@ class Roster:
                 f"without {member.name}; add another member first, or replace {member.name}"
             )
 
-    def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
+    def _take_seats(
+        self, member: MemberInfo, version: int, level: int, *, immediately: bool = True
+    ) -> None:
         """Mark `member` as leaving; ``_finish_removal`` does the rest. Unless `immediately`, the
         member keeps its partitions until they have moved.
         """
         member.leaving_since = version
-        for expected in self.expected.values():
+        is_limited = level >= EXPECTED_VOTERS_LEVEL and not self.is_spread
+        # Sorted, because a restarted replica has loaded these records in another order.
+        for _, expected in sorted(self.expected.items()):
             if expected.replaces == member.identity:
+                # The node will join as an additional member, which the limit has not counted.
+                if is_limited and self._count_voters(self.expected.values()) >= VOTERS_MAX:
+                    expected.learner = True
                 expected.replaces = 0
         for placement in self.placements.values():
             if immediately and placement.group != CATALOG_GROUP:
