@@ -725,11 +725,8 @@ class KvMachine:
             due.append(Submission(compact=Compact(revision=revision)))
         if self.unfinished:
             self._leases.stalled_until = log_time
-        leases = self._leases.due(log_time, self.ttl_pacing.expiry_steps)
-        if self.pacing.is_active:
-            # A full disk may have space for the history of only one step of deletes (see
-            # `space_admission`).
-            leases = leases[: self._leases.due_max]
+        steps = 1 if self.pacing.is_active else self.ttl_pacing.expiry_steps
+        leases = self._leases.due(log_time, steps)
         self.ttl_pacing.update(self._leases.lag_ms, len(leases), self._leases.due_max)
         if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))
@@ -741,6 +738,19 @@ class KvMachine:
         if forget is not None:
             due.append(Submission(forget=forget))
         return due
+
+    def in_steps(self, submission: Submission) -> list[Submission]:
+        """Split an expiry of more leases than one command can delete."""
+        leases = submission.lease_expire.leases
+        step = self._leases.due_max
+        # A full disk may have space for the history of only one step of deletes (see
+        # `space_admission`). A single command ends after one step, and passes over locked keys.
+        if len(leases) <= step or self.pacing.is_active:
+            return [submission]
+        return [
+            Submission(lease_expire=LeaseExpire(leases=leases[first : first + step]))
+            for first in range(0, len(leases), step)
+        ]
 
     def _revision_to_compact(self, log_time: int) -> int:
         versions = self._versions

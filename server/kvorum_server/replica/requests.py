@@ -20,14 +20,12 @@ from kvorum_proto.command_pb2 import (
     WRONG_GROUP,
     CommandBatch,
     Error,
-    LeaseExpire,
     Query,
     Result,
     Submission,
 )
 from kvorum_proto.levels import FOLLOWER_READS_LEVEL
 from kvorum_server.auth.authorizer import Authorizer
-from kvorum_server.cluster_limits import STEP_KEYS_MAX
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Abandoned, Proposed, Queried
@@ -260,7 +258,8 @@ class Requests:
         Each kind has its own slot, so that no kind can starve another. The caller resubmits the
         command while it is due.
         """
-        steps = _in_steps(submission, self._replica.machine.config)
+        machine = self._replica.machine
+        steps = machine.in_steps(submission) if isinstance(machine, KvMachine) else [submission]
         self._submit_to_slot([_own_command(step) for step in steps])
 
     def _submit_to_slot(self, steps: list[Admitted]) -> None:
@@ -619,18 +618,6 @@ class Requests:
 
 def _only_finishes(admitted: Admitted) -> bool:
     return all(submission.WhichOneof("command") == "finish" for submission in admitted.submissions)
-
-
-def _in_steps(submission: Submission, config: Config) -> list[Submission]:
-    """Split an expiry of more leases than one command can delete."""
-    leases = submission.lease_expire.leases
-    step = min(config.range_keys_max, STEP_KEYS_MAX)
-    if len(leases) <= step:
-        return [submission]
-    return [
-        Submission(lease_expire=LeaseExpire(leases=leases[first : first + step]))
-        for first in range(0, len(leases), step)
-    ]
 
 
 def _own_command(submission: Submission) -> Admitted:

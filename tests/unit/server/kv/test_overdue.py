@@ -82,20 +82,23 @@ def put_expiring(group, keys, is_granted):
         group.do(Submission(put=put))
 
 
-def run_maintenance(group, ticks_per_commit, commits=20):
+def run_maintenance(group, ticks_per_commit, commits=20, is_disk_full=False):
     for _ in range(commits):
+        group.machine.pacing.update(0 if is_disk_full else None)
         # The leader discards the proposals of the ticks in which an expiry is in flight.
         stamps = [group.stamp + 100 * tick for tick in range(1, ticks_per_commit + 1)]
         proposals = [group.machine.maintenance(stamp) for stamp in stamps]
-        group.apply(timestamp_command(), *proposals[0], stamp=stamps[-1])
+        steps = [step for command in proposals[0] for step in group.machine.in_steps(command)]
+        group.apply(timestamp_command(), *steps, stamp=stamps[-1])
 
 
+@pytest.mark.parametrize("is_disk_full", [False, True])
 @pytest.mark.parametrize("ticks_per_commit", [1, 2, 3])
 @pytest.mark.parametrize("others_are_granted", [False, True])
 @pytest.mark.parametrize("are_granted", [False, True])
 @pytest.mark.parametrize("count", [4, 9])
 def test_locked_overdue_keys_do_not_stop_the_expiry_of_others(
-    count, are_granted, others_are_granted, ticks_per_commit
+    count, are_granted, others_are_granted, ticks_per_commit, is_disk_full
 ):
     group = Harness(Config(range_keys_max=4), group=OTHER)
     group.level = 8
@@ -107,11 +110,11 @@ def test_locked_overdue_keys_do_not_stop_the_expiry_of_others(
     put_expiring(group, others, others_are_granted)
     everything = wire.Range(key=b"a", range_end=b"z", ignores_locks=True)
     start = group.stamp = group.stamp + 1000
-    run_maintenance(group, ticks_per_commit)
+    run_maintenance(group, ticks_per_commit, is_disk_full=is_disk_full)
     assert group.keys(everything) == locked
     assert group.machine.expiry_lag_ms >= group.stamp - start
     group.apply(*(finish(key.decode(), committed=False) for key in locked))
-    run_maintenance(group, ticks_per_commit)
+    run_maintenance(group, ticks_per_commit, is_disk_full=is_disk_full)
     assert group.keys(everything) == []
 
 
@@ -125,6 +128,22 @@ def test_locked_overdue_keys_do_not_slow_down_the_expiry_of_others():
     run_maintenance(group, 1, commits=2)  # these find out that the keys stay locked
     (expiry,) = group.machine.maintenance(group.stamp)
     assert len(expiry.lease_expire.leases) == 3 + 4
+
+
+@pytest.mark.parametrize(("is_disk_full", "deleted"), [(False, 3 + 4), (True, 4)])
+def test_full_disk_limits_expiry_to_one_step_when_locks_end(is_disk_full, deleted):
+    group = Harness(Config(range_keys_max=4), group=OTHER)
+    group.level = 8
+    put_expiring(group, [b"a", b"b", b"c"], is_granted=False)
+    group.do(prepare(puts(a="new", b="new", c="new")))
+    put_expiring(group, [b"other %d" % number for number in range(20)], is_granted=False)
+    group.stamp += 1000
+    run_maintenance(group, 1, commits=2)
+    group.apply(finish(committed=False))
+    everything = wire.Range(key=b"a", range_end=b"z", count_only=True)
+    before = group.read(Query(range=everything)).range.count
+    run_maintenance(group, 1, commits=1, is_disk_full=is_disk_full)
+    assert before - group.read(Query(range=everything)).range.count == deleted
 
 
 @pytest.mark.parametrize(
