@@ -2,7 +2,7 @@
 
 import asyncio
 
-from kvorum._errors import KvorumError
+from kvorum._errors import KvorumError, LimitExceeded, TransactionAborted
 from kvorum._io.caller import Caller
 from kvorum_proto.command_pb2 import TransactionId
 from kvorum_proto.wire.transaction_ids import NUMBER_BYTES
@@ -31,15 +31,23 @@ async def new_identity(
     )
 
 
-async def has_log_time_gone_back(caller: Caller, identity: TransactionId, deadline: float) -> bool:
-    """Return whether `identity` now expires later than `new_identity` intended for `deadline`.
+async def abort_if_log_time_went_back(
+    caller: Caller, identity: TransactionId, deadline: float, error: LimitExceeded
+) -> None:
+    """Raise `TransactionAborted` in place of the primary's `error` if `identity` now expires later
+    than `new_identity` intended for `deadline`.
 
-    If all replicas of an idle primary crash, its log time resumes from its last entry.
+    If all replicas of an idle primary crash, its log time resumes from its last entry. The primary
+    then finds a valid timeout too long.
     """
     remaining = max(0.0, deadline - asyncio.get_running_loop().time())
     try:
         log_time = await caller.log_time(identity.primary, remaining)
     except KvorumError:
-        return False
+        return
     lifetime = min(remaining, LIFETIME_SECONDS_MAX) + LOG_TIME_ERROR_SECONDS
-    return identity.not_after > log_time + lifetime * 1000
+    if identity.not_after > log_time + lifetime * 1000:
+        raise TransactionAborted(
+            "the transaction was aborted because a partition restarted during the commit; "
+            "nothing was written, so it is safe to retry"
+        ) from error

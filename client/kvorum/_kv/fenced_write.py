@@ -22,12 +22,14 @@ from kvorum._errors import (
     DeadlineExceeded,
     InvalidRequest,
     KvorumError,
+    LimitExceeded,
     Locked,
     TransactionAborted,
     UnknownOutcome,
 )
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.commit_budget import CommitBudget
+from kvorum._io.transaction_ids import abort_if_log_time_went_back
 from kvorum._kv.fence import Fence, check_cluster, find_loss
 from kvorum._kv.fence_locks import fence_locks, reads_of
 from kvorum._operations import INT64_MAX
@@ -205,8 +207,12 @@ class _FencedWrite:
         )
         result = wire.Result()
         response = getattr(result, self._arm)
-        # The session makes a retry return the revision of the first copy.
-        response.revision = await caller.command(self._route, batch, _COMMITTED, self.remaining)
+        try:
+            # The session makes a retry return the revision of the first copy.
+            response.revision = await caller.command(self._route, batch, _COMMITTED, self.remaining)
+        except LimitExceeded as error:
+            await abort_if_log_time_went_back(caller, identity, self._deadline, error)
+            raise
         if must_reread:
             try:
                 found = await self._get(response.revision - 1)

@@ -54,7 +54,7 @@ from kvorum._errors import (
 from kvorum._interrupts import acquire_into, is_interrupt
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
-from kvorum._io.transaction_ids import has_log_time_gone_back, new_identity
+from kvorum._io.transaction_ids import abort_if_log_time_went_back, new_identity
 from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
 from kvorum._kv.fence import Fence, check_cluster, find_loss
 from kvorum._kv.jobs import AnyJob, Completion
@@ -817,13 +817,8 @@ class Transaction:
                     message.may_reserve = retries.may_reserve
                 coordinator.answered(await send_round(self._caller, messages, seconds))
         except LimitExceeded as error:
-            # A primary whose log time has gone back finds a valid timeout too long.
-            is_from_primary = primary in messages
-            if is_from_primary and await has_log_time_gone_back(self._caller, identity, deadline):
-                raise TransactionAborted(
-                    "the transaction was aborted because a partition restarted during the commit; "
-                    "nothing was written, so it is safe to retry"
-                ) from error
+            if primary in messages:
+                await abort_if_log_time_went_back(self._caller, identity, deadline, error)
             raise
         finally:
             self._caller.send_decision(primary, coordinator.last_message())

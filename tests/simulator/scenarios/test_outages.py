@@ -14,6 +14,7 @@ from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
 from kvorum_server.config import Config
 from tests.simulator.clients.process import Process
+from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
@@ -749,4 +750,25 @@ def test_leader_job_restarts_if_an_outage_follows_a_conflict(is_fenced, crash_af
             assert (await kv.get("report", timeout=10)).value == b"written"
 
     with quiet_cluster(delay_min=4 * MILLISECOND) as setup:
+        setup.enter(program).start()
+
+
+@pytest.mark.parametrize("level", [6, 8])
+@pytest.mark.parametrize("crash_ms", [1, 10, 20])
+def test_fenced_write_is_retried_if_a_crash_sets_the_log_time_back(level, crash_ms):
+    async def program(process):
+        (node,) = setup.cluster.nodes
+        async with process.client(timeout=30) as kv:
+            key = await key_for(kv, False)
+            await kv.put(key, "1")
+            await asyncio.sleep(40)
+            async with kv.lock("{l}") as lock:
+                process.loop.call_later(crash_ms / 1000, lambda: node.crash(power_loss=False))
+                process.loop.call_later(1, node.start)
+                assert await kv.increment(key, holding=lock) == 2
+                await asyncio.sleep(2)
+            assert (await kv.get(key)).value == b"2"
+
+    config = Config(initial_level=level)
+    with quiet_cluster(partitions=4, config=config, delay_min=4 * MILLISECOND) as setup:
         setup.enter(program).start()
