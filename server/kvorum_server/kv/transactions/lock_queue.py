@@ -19,7 +19,8 @@ was rejected:
 
 * If a lock blocked the request, all new conflicting locks must wait.
 * If only another queue entry blocked the request, only the locks of clients that can make
-  reservations must wait. This ensures that the other clients also make progress.
+  reservations must wait, and their commits of the keys that the request reads. This ensures that
+  the other clients also make progress.
 
 The queue is advisory and exists only in memory. Losing it affects fairness but never correctness,
 because only locks and validation decide what commits. Replicas never consult the queue to compute
@@ -495,15 +496,19 @@ class LockQueue:
                 and footprint.conflicts_with(entry.footprint)
                 for entry in ahead
             )
-        # A command without locks delays no waiter. It can only invalidate a reserved read. A plain
-        # write waits for a limited time, and a `decide` for as long as the reservation lasts.
+        # A command without locks can only invalidate an entry's reads. A plain write waits for a
+        # limited time, and a `decide` for as long as the reservation lasts.
         oldest = 0 if submission.HasField("decide") else log_time - WRITE_DELAY_MS_MAX
-        return any(
-            entry.is_reservation
-            and entry.activated_at >= oldest
-            and footprint.writes.overlaps(entry.footprint.reads)
-            for entry in ahead
-        )
+        for entry in ahead:
+            if entry.is_reservation:
+                has_priority = entry.activated_at >= oldest
+            else:
+                # Otherwise the client that has just used its reservation could commit its next
+                # transaction during every turn of the waiter.
+                has_priority = entry.has_yielded and submission.may_reserve
+            if has_priority and footprint.writes.overlaps(entry.footprint.reads):
+                return True
+        return False
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
         step = submission.prepare if submission.HasField("prepare") else submission.decide

@@ -376,3 +376,24 @@ def test_failed_compare_delays_the_next_reservation_only_if_it_is_new(partition,
         assert partition.code(swap(expected)) == 0
         partition.stamp += 100
         assert partition.reserve(f"next {turn}", part) == code
+
+
+def test_commit_that_can_reserve_yields_during_the_turn_of_a_compare(partition):
+    def compare_and_set():
+        revision = partition.reads(b"k").reads[0].mod_revision
+        compare = wire.Compare(key=b"k", mod_revision=revision)
+        write = wire.Operation(put=wire.Put(key=b"k"))
+        return wire.Txn(compares=[compare], success=[write])
+
+    assert not partition.code(put(b"k"))
+    stale = compare_and_set()
+    assert not partition.reserve("reserved", partition.updates(b"k"))
+    assert partition.code(Submission(txn=stale)) == LOCKED
+    assert not partition.code(commit("reserved", partition.updates(b"k")))
+    assert not partition.submit(Submission(txn=stale)).txn.succeeded
+    retry = compare_and_set()
+    assert partition.code(commit("next", partition.updates(b"k"))) == LOCKED
+    assert not partition.code(commit("unrelated", partition.updates(b"other")))
+    assert partition.submit(Submission(txn=retry)).txn.succeeded
+    partition.stamp += 1000
+    assert not partition.code(commit("later", partition.updates(b"k")))
