@@ -100,7 +100,8 @@ class Program:
                 for _ in range(STEPS):
                     self.step()
                     for warning in caught:
-                        require(self.name not in str(warning.message), "a warning is false")
+                        is_false = self.name in str(warning.message)
+                        require(not is_false, f"a warning is false: {warning.message}")
                 self.drain()
                 require(self.balance() == self.deposits, "a fenced deposit was lost")
                 require(not self.has_unlisted_waiter, "a waiter is not in the cluster's queue")

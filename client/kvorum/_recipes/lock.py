@@ -606,7 +606,8 @@ class Lock:
         # Otherwise only lost holds remain, and releasing a lost lock is not an error.
 
     def _warn_if_ambiguous(self, holds: list[Hold]) -> None:
-        if len({hold.contender for hold in holds}) > 1:
+        contenders = {hold.contender for hold in holds}
+        if len(contenders) > 1 and any(contender.is_held for contender in contenders):
             warn_application(
                 f"{self._name} has several acquisitions, and none belongs to this thread or task, "
                 "so it may stay held until all are released; use one Lock object for each "

@@ -579,3 +579,26 @@ def test_release_in_a_generator_ends_its_own_permit():
         await permit.release()
 
     run_client(program, partitions=1)
+
+
+def test_unrelated_release_of_lost_holds_does_not_warn_that_the_lock_stays_held():
+    async def program(kv):
+        lock = kv.lock("job")
+        are_lost = asyncio.Event()
+
+        async def acquire_and_lose():
+            await lock.acquire()
+            await lose(kv, lock)
+            await are_lost.wait()
+            assert not lock.owned
+
+        holders = [unrelated(acquire_and_lose()) for _ in range(2)]
+        await asyncio.sleep(8)
+        are_lost.set()
+        await asyncio.gather(*holders)
+        with warnings.catch_warnings():
+            warnings.simplefilter("error")
+            await unrelated(lock.release())
+        assert not await lock.locked()
+
+    run_client(program)
