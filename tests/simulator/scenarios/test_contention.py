@@ -478,6 +478,35 @@ def test_slow_update_gets_its_turn_between_contended_transactions(seconds):
     run_processes(program, config=Config(), delay_min=4 * MILLISECOND)
 
 
+@pytest.mark.parametrize("expected", [None, "-1"])
+def test_poller_does_not_keep_a_transaction_in_the_queue_after_the_contention(expected):
+    durations = []
+
+    async def slow_add(t):
+        await add_one(t)
+        await asyncio.sleep(0.1)
+
+    async def program(process):
+        async def work(end):
+            while (started_at := process.loop.time()) < end:
+                await kv.run_transaction(slow_add)
+                durations.append(process.loop.time() - started_at)
+
+        async def poll(end):
+            while process.loop.time() < end:
+                with suppress(Conflict):
+                    await kv.compare_and_set("hot", "0", expected=expected)
+                await asyncio.sleep(0.1)
+
+        async with process.client(timeout=30) as kv:
+            await kv.put("hot", "0")
+            now = process.loop.time()
+            await asyncio.gather(work(now + 1), work(now + 1), work(now + 10), poll(now + 10))
+
+    run_processes(program, config=Config(), delay_min=MILLISECOND)
+    assert max(durations[-10:]) < 0.2
+
+
 def longest_call_seconds(calls, *, partitions=1):
     """Repeat the `calls` concurrently for six seconds, each with the client as its argument."""
     durations = []

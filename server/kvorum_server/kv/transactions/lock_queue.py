@@ -19,8 +19,7 @@ was rejected:
 
 * If a lock blocked the request, all new conflicting locks must wait.
 * If only another queue entry blocked the request, only the locks of clients that can make
-  reservations must wait, and their commits of the keys that the request reads. This ensures that
-  the other clients also make progress.
+  reservations must wait. This ensures that the other clients also make progress.
 
 The queue is advisory and exists only in memory. Losing it affects fairness but never correctness,
 because only locks and validation decide what commits. Replicas never consult the queue to compute
@@ -107,6 +106,8 @@ class QueueEntry:
     """Whether a reservation was going to write a key that the request has read."""
     passed_at: int = 0
     """The time of the first attempt after the last one that had to wait, or 0."""
+    is_retrying: bool = False
+    """Whether that attempt failed on outdated reads, which its client is now repeating."""
     transaction: bytes = b""
     """The id of the transaction that the waiter last tried to prepare, or empty. The commit of that
     transaction removes this entry.
@@ -260,7 +261,9 @@ class LockQueue:
         if entry.passed_at:
             return log_time <= entry.passed_at + TURN_MS
         entry.passed_at = log_time
-        return not result.HasField("txn") or entry.may_be_stale or not self._is_polling(command)
+        is_polling = result.HasField("txn") and self._is_polling(command)
+        entry.is_retrying = not (is_polling or command.HasField("prepare"))
+        return entry.may_be_stale or not is_polling
 
     def _is_polling(self, command: Submission) -> bool:
         """Record the failed compares of `command`, and return whether its client only polls.
@@ -295,6 +298,7 @@ class LockQueue:
             entry.has_yielded |= has_yielded
             entry.blocks_locks |= not has_yielded
             entry.passed_at = 0
+            entry.is_retrying = False
             entry.may_be_stale = entry.may_be_stale or self._reads_reserved_writes(footprint)
             entry.extend(log_time)
 
@@ -505,7 +509,7 @@ class LockQueue:
             else:
                 # Otherwise the client that has just used its reservation could commit its next
                 # transaction during every turn of the waiter.
-                has_priority = entry.has_yielded and submission.may_reserve
+                has_priority = entry.is_retrying and submission.may_reserve
             if has_priority and footprint.writes.overlaps(entry.footprint.reads):
                 return True
         return False
