@@ -150,6 +150,8 @@ class Options:
     sync_mean: int
     flush_mean: int
     turn_mean: int
+    row_time: int = 0
+    """The time that a turn needs for each row that it writes, which is the cost of applying."""
     clock_drift: float
 
     # Clients

@@ -13,6 +13,7 @@ older or empty state. That state looks valid, so a node can detect the loss only
 with the write-ahead log.
 
 While ``read_seconds`` is set, each read of a row outside a small cache advances ``clock``.
+After ``charge_writes``, each written row advances it too.
 
 After ``mount``, durable rows use the space of a disk. Deleted and overwritten rows keep their space
 until ``rewrite``, or until new rows have caused enough background compaction.
@@ -22,7 +23,7 @@ until ``rewrite``, or until new rows have caused enough background compaction.
 
 import random
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sized
 from weakref import WeakSet
 
 from kvorum_server.storage.engine import DataSize, EngineStats, space_prefix
@@ -94,6 +95,7 @@ class SimulatedEngine(MemoryEngine):
 
     __slots__ = (
         "_batches",
+        "_buffered",
         "_cached",
         "_cached_blocks",
         "_corrupt",
@@ -104,6 +106,7 @@ class SimulatedEngine(MemoryEngine):
         "_flushed",
         "_garbage_bytes",
         "_randomness",
+        "_row_seconds",
         "_unflushed",
         "_unflushed_bytes",
         "read_seconds",
@@ -128,13 +131,23 @@ class SimulatedEngine(MemoryEngine):
         """Whether any row was corrupt since the last crash. Old snapshots may still have it."""
         self.read_seconds = 0.0
         self.waited = 0.0
-        """The total time for which reads have blocked the event loop."""
+        """The total time for which reads and writes have blocked the event loop."""
+        self._row_seconds = 0.0
+        self._buffered: Sized = ()
         self._cached: deque[bytes] = deque(maxlen=CACHED_ROWS_MAX)
         self._cached_blocks: deque[bytes] = deque(maxlen=CACHED_BLOCKS_MAX)
 
     def clock(self) -> float:
         """See ``Engine``."""
-        return self.waited
+        return self.waited + len(self._buffered) * self._row_seconds
+
+    def charge_writes(self, row_seconds: float, overlay: Sized) -> None:
+        """Make each written row take `row_seconds`.
+
+        A row counts as soon as it is in `overlay`, because a turn checks its time slice after each
+        entry, but writes to the engine only at its end.
+        """
+        self._row_seconds, self._buffered = row_seconds, overlay
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row or None, or raise EngineDamage if it is corrupt."""
@@ -191,11 +204,14 @@ class SimulatedEngine(MemoryEngine):
     def drop(self, space: int) -> None:
         """Delete all rows of one replica, even corrupt ones. `space` identifies its key prefix."""
         rows = super().scan(space_prefix(space), space_prefix(space + 1))
+        waited = self.waited
         self.write(dict.fromkeys(key for key, _ in rows))
+        self.waited = waited  # the real engine deletes the range in one step
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows` atomically. They are guaranteed to be durable only after a flush."""
         super().write(rows)
+        self.waited += len(rows) * self._row_seconds
         if self._corrupt:
             self._corrupt = {key: error for key, error in self._corrupt.items() if key not in rows}
         self._batches.append(dict(rows))

@@ -152,6 +152,7 @@ class Node:
         require(not self.disk.damaged, f"{self.name} kept a corrupt retained segment")
         self.manager = self._make_host(recovered)
         self.engine.mount(self.disk)
+        self.engine.charge_writes(self.world.options.row_time / SECOND, self.manager._overlay)
         config = replace(
             self.config,
             name=self.name,

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from kvorum_server.storage.errors import EngineDamage
+from kvorum_server.storage.overlay import Overlay
 from tests.simulator.world.disk import SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 
@@ -149,3 +150,14 @@ def test_deleted_rows_use_disk_space_until_a_rewrite() -> None:
     assert disk.free_bytes() == 50
     assert engine.rewrite()
     assert disk.free_bytes() == 150
+
+
+def test_clock_with_charged_writes_counts_each_row_once_from_the_overlay_on() -> None:
+    engine = SimulatedEngine(random.Random(1))
+    overlay = Overlay(engine)
+    engine.charge_writes(0.5, overlay)
+    overlay.put(b"a", b"1")
+    overlay.delete(b"b")
+    assert engine.clock() == 1.0
+    overlay.flush()
+    assert engine.clock() == engine.waited == 1.0
