@@ -130,7 +130,7 @@ def test_restore_survives_throttling_in_each_phase(server, tmp_path, capsys):
         assert run(arguments) == 0, capsys.readouterr().err
         return json.loads(capsys.readouterr().out)["cluster_id"]
 
-    moment = max(unpack_file("archive-1", tmp_path))
+    moment = max(unpack_file("archive-0.5.0", tmp_path))
     server.RequestHandlerClass, server.root = StoredBucket, tmp_path / "archive"
     server.triggers = [r"GET .*\?", "GET .*/segments/", "HEAD .*/bases/", "GET .*/bases/"]
     # The new cluster's ID is derived from the checksum of the restored state.

@@ -30,6 +30,7 @@ RELEASES = (
     Release("0.3.0", "8615064fe1987199e6cef6a8e76e6079d5af1aa0", 5),
     Release("0.4.0", "58dc97cddbc7753427ba169f342a911875418ffb", 6),
     Release("0.5.0", "127bbef1a6e01d94dc719b9f2e1a6e9e9305f9e6", 7),
+    Release("0.6.0", "9d536643c1bb825fbb058ca0c390e731baddb996", 8),
 )
 
 ROOT = Path(__file__).resolve().parents[3]

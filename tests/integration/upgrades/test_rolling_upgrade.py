@@ -23,7 +23,13 @@ from kvorum_cli.exits import Exit
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.storage.rows import ROWS_FORMAT
 from tests.integration.support.history import History, working
-from tests.integration.support.released import RELEASES, Release, raise_level, wait_for_level
+from tests.integration.support.released import (
+    RELEASES,
+    Release,
+    installed,
+    raise_level,
+    wait_for_level,
+)
 from tests.integration.upgrades import upgrade_load
 from tests.integration.upgrades.upgrade_load import ACCOUNTS, LARGE, number_in
 from tests.kit.cluster import (
@@ -33,9 +39,11 @@ from tests.kit.cluster import (
     eventually,
     python_path,
     run_program,
+    running_cluster,
 )
 from tests.kit.fork_server import KVORUM
 from tests.kit.shell import KVORUM as CLI
+from tests.kit.tiers import rotated_after
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -365,13 +373,14 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
 @pytest.mark.parametrize(
     ("release", "consensus", "transport"),
     [
-        (RELEASES[4], "raft", "frames"),
+        (RELEASES[5], "raft", "frames"),
         (RELEASES[0], "raft", "frames"),
         (RELEASES[0], "paxos", "grpc"),
         (RELEASES[1], "raft", "grpc"),
         (RELEASES[1], "paxos", "frames"),
         (RELEASES[2], "raft", "frames"),
         (RELEASES[3], "raft", "frames"),
+        (RELEASES[4], "raft", "frames"),
     ],
     ids=lambda value: getattr(value, "version", value),
     indirect=["release"],
@@ -385,6 +394,7 @@ async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
     retention = ["--log-retention-bytes", "0"] if release in RELEASES[3:] else []
     cluster = Cluster(tmp_path, options=["--consensus", consensus, *OPTIONS, *retention])
     cluster.transport = transport
+    has_new_level = release.level < FEATURE_LEVEL
     for node in cluster.nodes:
         node.modules = old
     try:
@@ -401,23 +411,33 @@ async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
             if transport == "frames":
                 await operator.roll(old, release.version)
                 await archive.check()
-                await operator.expect_level_rejected(release.level)
+                if has_new_level:
+                    await operator.expect_level_rejected(release.level)
                 await operator.roll(None, kvorum.__version__)
-            await operator.raise_level(release.level)
+            if has_new_level:
+                await operator.raise_level(release.level)
             await archive.add(b"raised")
             await archive.change()
 
             await operator.verify()  # also ensures that every replica has the new rows
             node = cluster.nodes[1]
             await operator.stop(node)
-            await expect_old_release_to_exit(node, old)
-            await operator.start_from_snapshots(node, None)
+            if has_new_level:
+                await expect_old_release_to_exit(node, old)
+            await operator.start_from_snapshots(node, None if has_new_level else old)
             await operator.lead(node)
             await archive.check()
     finally:
         cluster.end()
 
 
+@pytest.mark.parametrize(
+    "release",
+    rotated_after(1, [one for one in reversed(RELEASES) if one.level < FEATURE_LEVEL]),
+    ids=lambda one: one.version,
+    indirect=True,
+    scope="module",
+)
 async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup(
     release: Release, old: Path, tmp_path: Path
 ) -> None:
@@ -458,6 +478,16 @@ async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup
     finally:
         cluster.end()
     assert await restore_with(old, backup, tmp_path / "restored") == saved
+
+
+async def test_newest_release_restores_a_current_backup_of_its_level(tmp_path: Path) -> None:
+    release, backup = RELEASES[-1], tmp_path / "current.kvb"
+    options = ("--initial-level", str(release.level))
+    async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
+        archive = Archive(kv)
+        await archive.add(b"current")
+        await Operator(cluster, kv, [], History()).run("backup", "save", str(backup))
+    assert await restore_with(installed(release), backup, tmp_path / "restored") == archive.values
 
 
 async def restore_with(old: Path, backup: Path, directory: Path) -> dict[bytes, bytes]:

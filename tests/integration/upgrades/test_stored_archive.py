@@ -1,26 +1,29 @@
-"""Continuous backups of every archive format stay restorable, and survive an upgrade."""
+"""Continuous backups of earlier releases stay restorable, and survive an upgrade."""
 
 import json
 
 import pytest
 
-from kvorum._archive.segment_file import FORMAT
 from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.support.archive import Site, following, now_us
-from tests.integration.support.released import RELEASES, installed, raise_level
+from tests.integration.support.released import RELEASES, raise_level
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_released_data import MONTH_SECONDS, contents
 from tests.kit.cluster import Cluster, run_program
 from tests.kit.fork_server import KVORUM
+from tests.kit.tiers import rotated_after
 
 pytestmark = pytest.mark.slow
 
+WITH_ARCHIVES = RELEASES[4:]
+"""The releases that have continuous backup."""
+
 
 @pytest.mark.parametrize("base", [0, 1])
-@pytest.mark.parametrize("number", range(1, FORMAT + 1))
-async def test_stored_archive_is_restored(tmp_path, number, base):
+@pytest.mark.parametrize("release", WITH_ARCHIVES, ids=lambda one: one.version)
+async def test_stored_archive_is_restored(tmp_path, release, base):
     archive = str(tmp_path / "archive")
-    time, expected = sorted(unpack_file(f"archive-{number}", tmp_path).items())[base]
+    time, expected = sorted(unpack_file(f"archive-{release.version}", tmp_path).items())[base]
     done = run_program(KVORUM, "backup", "inspect", archive, "--output", "json")
     (report,) = json.loads(done.stdout)["clusters"]
     assert (report["problems"], report["bases"], len(report["periods"])) == ([], 2, 1)
@@ -42,10 +45,12 @@ async def test_stored_archive_is_restored(tmp_path, number, base):
         cluster.end()
 
 
-async def test_archive_of_release_0_5_is_continued_after_an_upgrade(tmp_path):
-    released = installed(next(one for one in RELEASES if one.version == "0.5.0"))
+@pytest.mark.parametrize(
+    "release", rotated_after(1, WITH_ARCHIVES[::-1]), ids=lambda one: one.version, indirect=True
+)
+async def test_archive_of_a_release_is_continued_after_an_upgrade(tmp_path, old):
     cluster = Cluster(tmp_path, 1, options=("--partitions", "2"))
-    cluster.nodes[0].modules = released
+    cluster.nodes[0].modules = old
     moments = {}
 
     async def archive_a_put(value, modules):
@@ -60,7 +65,7 @@ async def test_archive_of_release_0_5_is_continued_after_an_upgrade(tmp_path):
         cluster.start()
         async with cluster.client() as kv:
             site = Site(kv, tmp_path / "archive")
-            await archive_a_put(b"old follower", released)
+            await archive_a_put(b"old follower", old)
             await archive_a_put(b"old node", None)
             cluster.end()
             cluster.nodes[0].modules = None

@@ -1,21 +1,24 @@
-"""Write a continuous backup in the current archive format to ``released_data``.
+"""Write a continuous backup to ``released_data``, with the node and the client of a release.
 
-    python -m tests.integration.upgrades.write_stored_archive
+    python -m tests.integration.upgrades.write_stored_archive 0.6.0
 
-Run this once for each format. ``test_stored_archive.py`` restores the result.
+Run this once for each release. ``test_stored_archive.py`` restores the result.
 """
 
 import asyncio
 import json
+import os
+import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
+import kvorum
 from kvorum._archive.lookup import time_text
-from kvorum._archive.segment_file import FORMAT
 from tests.integration.support.archive import Site, now_us
+from tests.integration.support.released import RELEASES, Release, installed
 from tests.integration.upgrades.write_released_data import ARCHIVES, MONTH_SECONDS, contents
-from tests.kit.cluster import running_cluster
+from tests.kit.cluster import Cluster, python_path
 from tests.kit.guarded import PASSWORD
 
 
@@ -40,18 +43,29 @@ async def _fill(site: Site) -> dict[str, object]:
     return states
 
 
-async def _write(directory: Path) -> None:
-    async with (
-        running_cluster(directory, 1, options=("--partitions", "2")) as cluster,
-        cluster.client() as kv,
-    ):
-        states = await _fill(Site(kv, directory / "archive"))
+async def _write(release: Release, directory: Path) -> None:
+    cluster = Cluster(directory, 1, options=("--partitions", "2"))
+    (node,) = cluster.nodes
+    node.modules = installed(release)
+    try:
+        cluster.start()
+        await cluster.ready()
+        async with cluster.client() as kv:
+            assert (await kv.status(node.address)).version == release.version
+            states = await _fill(Site(kv, directory / "archive"))
+    finally:
+        cluster.end()
     (directory / "contents.json").write_text(json.dumps(states))
-    with tarfile.open(ARCHIVES / f"archive-{FORMAT}.tar.xz", "x:xz") as file:
+    with tarfile.open(ARCHIVES / f"archive-{release.version}.tar.xz", "x:xz") as file:
         for name in ("archive", "contents.json"):
             file.add(directory / name, name)
 
 
 if __name__ == "__main__":
+    (chosen,) = (release for release in RELEASES if release.version == sys.argv[1])
+    if kvorum.__version__ != chosen.version:
+        # This process writes the archive, so it must import the release's client library.
+        environment = os.environ | {"PYTHONPATH": python_path(installed(chosen))}
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
     with tempfile.TemporaryDirectory() as scratch:
-        asyncio.run(_write(Path(scratch)))
+        asyncio.run(_write(chosen, Path(scratch)))
