@@ -361,7 +361,7 @@ class HeartbeatRequests(_message.Message):
     def __init__(self, group: _Optional[_Iterable[int]] = ..., source_replica: _Optional[_Iterable[int]] = ..., target_replica: _Optional[_Iterable[int]] = ..., term: _Optional[_Iterable[int]] = ..., commit: _Optional[_Iterable[int]] = ..., round_boot: _Optional[_Iterable[int]] = ..., round_counter: _Optional[_Iterable[int]] = ..., echo: _Optional[_Iterable[int]] = ..., disk_full: _Optional[_Iterable[bool]] = ..., log_time: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class HeartbeatResponses(_message.Message):
-    __slots__ = ("group", "source_replica", "target_replica", "term", "round_boot", "round_counter", "sent_at", "disk_full", "watched", "rebuilding")
+    __slots__ = ("group", "source_replica", "target_replica", "term", "round_boot", "round_counter", "sent_at", "disk_full", "watched", "rebuilding", "is_behind")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SOURCE_REPLICA_FIELD_NUMBER: _ClassVar[int]
     TARGET_REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -372,6 +372,7 @@ class HeartbeatResponses(_message.Message):
     DISK_FULL_FIELD_NUMBER: _ClassVar[int]
     WATCHED_FIELD_NUMBER: _ClassVar[int]
     REBUILDING_FIELD_NUMBER: _ClassVar[int]
+    IS_BEHIND_FIELD_NUMBER: _ClassVar[int]
     group: _containers.RepeatedScalarFieldContainer[int]
     source_replica: _containers.RepeatedScalarFieldContainer[int]
     target_replica: _containers.RepeatedScalarFieldContainer[int]
@@ -382,7 +383,8 @@ class HeartbeatResponses(_message.Message):
     disk_full: _containers.RepeatedScalarFieldContainer[bool]
     watched: _containers.RepeatedScalarFieldContainer[bool]
     rebuilding: _containers.RepeatedScalarFieldContainer[bool]
-    def __init__(self, group: _Optional[_Iterable[int]] = ..., source_replica: _Optional[_Iterable[int]] = ..., target_replica: _Optional[_Iterable[int]] = ..., term: _Optional[_Iterable[int]] = ..., round_boot: _Optional[_Iterable[int]] = ..., round_counter: _Optional[_Iterable[int]] = ..., sent_at: _Optional[_Iterable[int]] = ..., disk_full: _Optional[_Iterable[bool]] = ..., watched: _Optional[_Iterable[bool]] = ..., rebuilding: _Optional[_Iterable[bool]] = ...) -> None: ...
+    is_behind: _containers.RepeatedScalarFieldContainer[bool]
+    def __init__(self, group: _Optional[_Iterable[int]] = ..., source_replica: _Optional[_Iterable[int]] = ..., target_replica: _Optional[_Iterable[int]] = ..., term: _Optional[_Iterable[int]] = ..., round_boot: _Optional[_Iterable[int]] = ..., round_counter: _Optional[_Iterable[int]] = ..., sent_at: _Optional[_Iterable[int]] = ..., disk_full: _Optional[_Iterable[bool]] = ..., watched: _Optional[_Iterable[bool]] = ..., rebuilding: _Optional[_Iterable[bool]] = ..., is_behind: _Optional[_Iterable[bool]] = ...) -> None: ...
 
 class Committed(_message.Message):
     __slots__ = ("term", "commit")

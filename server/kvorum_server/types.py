@@ -410,6 +410,8 @@ class HeartbeatResponse:
     """Whether the sender needs each new commit index immediately, for example for watches."""
     rebuilding: Final[bool]
     """Release 0.1.0 does not report this status."""
+    is_behind: Final[bool]
+    """See ``ConsensusCore.is_behind``. Releases before 0.7.0 do not report this status."""
 
     def __init__(
         self,
@@ -419,6 +421,7 @@ class HeartbeatResponse:
         disk_full: bool = False,
         watched: bool = False,
         rebuilding: bool = False,
+        is_behind: bool = False,
     ) -> None:
         self.term = term
         self.round = round
@@ -426,6 +429,7 @@ class HeartbeatResponse:
         self.disk_full = disk_full
         self.watched = watched
         self.rebuilding = rebuilding
+        self.is_behind = is_behind
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,6 +48,9 @@ from kvorum_server.types import (
 LOG_OVERRUN = 2
 """The hard limit on committed entries in the in-memory log, as a multiple of ``log_bytes_max``."""
 
+BEHIND_MS = 1000
+"""The span of log time from which unapplied entries make a replica unsuitable as the leader."""
+
 
 class ConsensusCore:
     """One replica of a group. It holds the term, vote, log and commit index, which are kept when
@@ -210,26 +213,28 @@ class ConsensusCore:
     @property
     def times_out_at(self) -> int:
         """The earliest tick at which the election timeout can expire. A message from the leader
-        restarts the timeout, and slow disks or a lost state extend it.
+        restarts the timeout, and slow disks, a long backlog or a lost state extend it.
         """
         return self.ticks + self.timeout - self.elapsed
 
     @property
     def election_delay(self) -> int:
-        """The ticks that slow disks add to the election timeout.
+        """The ticks that slow disks and a long backlog add to the election timeout.
 
-        A replica with a slow disk waits longer, so that a faster voter campaigns first. Without a
-        leader, the delay also gives slow voters time to make their votes durable.
+        A replica that has a slow disk or is behind waits longer, so that a better voter campaigns
+        first. Without a leader, the delay also gives slow voters time to make their votes durable.
         """
+        shortest, longest = self.config.election_ticks_min, self.config.election_ticks_max
         # A vote can take two syncs, because it may have to wait for one that is already running.
         # Three of the voters' syncs cover that with a margin. This replica's own sync has the
         # higher factor, so a slow replica waits longer than the voters that wait for it.
         delay = max(4 * self.slow_ticks, 3 * self.quorum_ticks if self.leader is None else 0)
+        if self.is_behind:
+            delay += longest - shortest
         if not self.slow_ticks:
             return delay
         # Candidates that start within one sync of each other split the vote. To spread them, add up
         # to five more syncs, in proportion to where the random `timeout` is in its range.
-        shortest, longest = self.config.election_ticks_min, self.config.election_ticks_max
         if self.timeout < shortest:  # the short timeout after the leader has stepped down
             shortest, longest = 1, STEP_DOWN_TICKS_MAX + 1
         return delay + 5 * self.slow_ticks * (self.timeout - shortest) // (longest - shortest)
@@ -586,6 +591,23 @@ class ConsensusCore:
             return caught_up_at > 0 and self.now_ms - caught_up_at <= lag_ms_max
         return isinstance(self.state, Leader) and self.log.term_of(self._applied) == self.term
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether the committed, unapplied entries span more than ``BEHIND_MS`` of log time.
+
+        Leaders admit commands only as fast as they apply them, so the span also estimates the
+        longest time that applying them can take. Unlike :meth:`is_caught_up`, the result does not
+        depend on a leader's messages, and so remains valid during an election.
+        """
+        if self._applied >= self.commit:
+            return False
+        return self.log.stamp_of(self.commit) - self.log.stamp_of(self._applied + 1) > BEHIND_MS
+
+    @property
+    def has_inherited_backlog(self) -> bool:
+        """See ``Leader.has_inherited_backlog``."""
+        return isinstance(self.state, Leader) and self.state.has_inherited_backlog
+
     def status(self) -> Status:
         leader = self.state if isinstance(self.state, Leader) else None
         return Status(
@@ -606,6 +628,7 @@ class ConsensusCore:
             responsive_replicas=leader.health.responsive_replicas() if leader else frozenset(),
             full_replicas=leader.health.full_replicas() if leader else frozenset(),
             replicas_with_space=leader.health.replicas_with_space() if leader else frozenset(),
+            behind_replicas=leader.health.behind_replicas() if leader else frozenset(),
         )
 
     def configuration_at(self, index: int) -> Configuration:

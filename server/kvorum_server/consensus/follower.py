@@ -236,5 +236,6 @@ class Follower:
             core.disk_full,
             core.watched,
             core.rebuilding,
+            core.is_behind,
         )
         core.send(source, response)

@@ -1,5 +1,5 @@
 """A leader's view of the health of its group: which replicas respond, which have free disk space,
-and which have lost their state.
+which are behind, and which have lost their state.
 
 The information comes from the followers' responses and is valid for one term only.
 """
@@ -53,6 +53,11 @@ class ReplicaHealth:
             replica
             for replica, progress in self._followers.items()
             if progress.sent_at and not progress.disk_full  # `sent_at` is 0 before a report
+        )
+
+    def behind_replicas(self) -> frozenset[ReplicaId]:
+        return frozenset(
+            replica for replica, progress in self._followers.items() if progress.is_behind
         )
 
     def with_state(self) -> set[ReplicaId]:

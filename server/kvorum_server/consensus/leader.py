@@ -161,6 +161,16 @@ class Leader:
             for replica, progress in self.followers.items():
                 self._send_heartbeat(replica, progress)
 
+    @property
+    def has_inherited_backlog(self) -> bool:
+        """Whether this leader is behind with the entries of earlier terms. It can serve no request
+        until it has applied them.
+        """
+        core = self.core
+        # A backlog of a few entries can span a long time, but is applied before this wait ends.
+        has_waited = core.ticks - self._began_at >= core.config.heartbeat_ticks
+        return core.applied_index < self.first_index and has_waited and core.is_behind
+
     def _all_caught_up(self) -> bool:
         last = self.core.log.last_index
         return all(progress.matched == last for progress in self.followers.values())
@@ -173,11 +183,12 @@ class Leader:
         timeout = core.config.election_ticks_max
         waited = core.ticks - self._began_at
         candidates = [
-            (self.followers[replica].matched, replica) for replica in self.health.with_state()
+            (not self.followers[replica].is_behind, self.followers[replica].matched, replica)
+            for replica in self.health.with_state()
         ]
         if waited < STUCK_TIMEOUTS * timeout:
             # Prefer the most up-to-date voter whose state machine is intact.
-            for _, replica in sorted(candidates, reverse=True):
+            for _, _, replica in sorted(candidates, reverse=True):
                 if self.transfer(replica):
                     return True
         # No transfer has started. Keep trying during the first election timeout of this term.
@@ -482,6 +493,7 @@ class Leader:
         progress.disk_full = response.disk_full
         progress.watched = response.watched
         progress.rebuilding = response.rebuilding
+        progress.is_behind = response.is_behind
         if progress.state is ProgressState.PROBE:
             # Resend the probe.
             if progress.probing:
@@ -632,7 +644,7 @@ class Leader:
         has applied them. Called repeatedly, because the message may be lost.
 
         The leader does not wait to apply its entries if its disk is full, if it has lost its state,
-        or if its slow disk is behind the commit index.
+        if its slow disk is behind the commit index, or if it has inherited a backlog.
         """
         core = self.core
         assert self.transferee is not None, "no leader transfer is in progress"
@@ -640,6 +652,8 @@ class Leader:
         is_behind_quorum = core.slow_ticks > 0 and core.commit > core.log.durable
         can_apply = not (core.disk_full or core.rebuilding or is_behind_quorum)
         # Clients get an unknown outcome for commands that are still unapplied when the term ends.
-        waits_for_apply = can_apply and core.applied_index != last
+        waits_for_apply = (
+            can_apply and core.applied_index != last and not self.has_inherited_backlog
+        )
         if progress.matched == last and not waits_for_apply:
             core.send(self.transferee, TimeoutNow(core.term))

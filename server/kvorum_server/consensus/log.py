@@ -135,6 +135,10 @@ class Log:
             return self._entries[index - self.start_index - 1].term
         return None
 
+    def stamp_of(self, index: int) -> int:
+        assert self.start_index < index <= self.last_index, "the log does not have this entry"
+        return self._entries[index - self.start_index - 1].stamp
+
     def entries(self, first: int, last: int) -> list[Entry]:
         """Return the entries from `first` to `last` inclusive."""
         assert first > self.start_index, "the entries are compacted"

@@ -64,6 +64,8 @@ class Progress:
     """Whether clients watch the follower, which then gets new commit indexes without delay."""
     rebuilding: bool | None = None
     """None until the follower's first heartbeat response."""
+    is_behind: bool = False
+    """The follower's latest report of ``ConsensusCore.is_behind``."""
 
     def may_send(self, inflight_max: int) -> bool:
         match self.state:

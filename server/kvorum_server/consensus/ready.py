@@ -136,3 +136,5 @@ class Status:
     """On the leader: the replicas (itself included) that reported a full disk."""
     replicas_with_space: frozenset[ReplicaId] = frozenset()
     """On the leader: the followers that reported free disk space in this term."""
+    behind_replicas: frozenset[ReplicaId] = frozenset()
+    """On the leader: the followers that reported ``ConsensusCore.is_behind``."""

@@ -27,6 +27,7 @@ from kvorum_server.events import TransferRequested
 from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.sdk import cluster_status, has_leaders
 from kvorum_server.gateway.statuses import NO_LEADER, TIMED_OUT, etcd_failure
+from kvorum_server.multigroup.leadership import is_behind
 from kvorum_server.transport.status import Status
 from kvorum_server.types import GroupId
 
@@ -153,7 +154,8 @@ class MaintenanceService:
             raise EtcdError(NOT_LEADER)
         configuration = replica.consensus.status().configuration
         is_voter = request.targetID in map(configuration.identity_of, configuration.voters)
-        if not is_voter or manager.fitness.is_too_slow(request.targetID):
+        is_too_slow = manager.fitness.is_too_slow(request.targetID)
+        if not is_voter or is_too_slow or is_behind(replica, request.targetID):
             raise EtcdError(BAD_TRANSFEREE)
         if request.targetID != manager.identity:
             self._node.post(TransferRequested(group, request.targetID))

@@ -133,9 +133,9 @@ class Balancing:
         """Transfer the leadership of `replica` to the node `successor`, if that node has been
         healthy for at least ``preferred_leader_wait_ms``.
 
-        A healthy node is connected, passes ``Fitness.may_lead``, has caught up, has free space, and
-        is neither draining nor leaving. The wait keeps a flapping node from taking over each time
-        it returns, and doubles after each failed transfer.
+        A healthy node is connected, passes ``Fitness.may_lead``, has stored and applied the log,
+        has free space, and is neither draining nor leaving. The wait keeps a flapping node from
+        taking over each time it returns, and doubles after each failed transfer.
         """
         if not self._is_healthy(successor, replica, catalog):
             self._healthy_since.pop(replica.group, None)
@@ -172,5 +172,6 @@ class Balancing:
         return (
             target in status.configuration.voters
             and target in status.replicas_with_space
+            and target not in status.behind_replicas
             and status.matched[target] + self._config.learner_lag_entries_max >= status.last_index
         )

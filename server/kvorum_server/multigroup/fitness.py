@@ -285,7 +285,9 @@ class Fitness:
                 fast[member] = peer
         if not can_serve(status.configuration, fast):
             return []
-        able = replica.consensus.with_state() & status.replicas_with_space
+        able = replica.consensus.with_state() & (
+            status.replicas_with_space - status.behind_replicas
+        )
         # Commands are rejected until the successor has the whole log.
         index_min = status.commit - self._config.learner_lag_entries_max
         ranks = {

@@ -6,8 +6,12 @@ A node uses this module in these cases:
 - Its disk is full.
 - Its replica of the catalog is missing or rebuilding.
 - Another node has a faster disk or better connections (see ``fitness.py``).
+- It was elected with a long backlog of entries to apply.
 - An operator requests the transfer.
 - Another node should lead so that the load is balanced (see ``balancing.py``).
+
+A replica that is behind (``ConsensusCore.is_behind``) is never chosen. As the leader, it could
+respond to no request, not even a lease renewal, until it had applied its backlog.
 """
 
 from collections.abc import Collection
@@ -48,6 +52,7 @@ def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | 
         if member.replica in status.configuration.voters
         and member.replica != replica.replica
         and member.replica not in replica.transfers.rebuilding
+        and member.replica not in status.behind_replicas
         and member.identity in connected
         and target in (None, member.identity)
     ]
@@ -57,8 +62,17 @@ def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | 
     )
 
 
-def leave_full_disk(replica: Replica, connected: Collection[NodeId]) -> None:
-    """Transfer the leadership of `replica` to a connected voter that has free disk space."""
+def hand_over_to_healthy(replica: Replica, connected: Collection[NodeId]) -> None:
+    """Transfer the leadership of `replica` to a connected voter that has reported free disk space
+    and an intact state.
+    """
     status = replica.consensus.status()
-    with_space = map(status.configuration.identity_of, status.replicas_with_space)
-    hand_over(replica, set(connected).intersection(with_space), target=None)
+    healthy = status.replicas_with_space & replica.consensus.with_state()
+    nodes = map(status.configuration.identity_of, healthy)
+    hand_over(replica, set(connected).intersection(nodes), target=None)
+
+
+def is_behind(replica: Replica, node: NodeId) -> bool:
+    """Return whether `node` has reported to the leader `replica` that it is behind."""
+    status = replica.consensus.status()
+    return status.configuration.replica_of(node) in status.behind_replicas

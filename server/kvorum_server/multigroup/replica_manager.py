@@ -46,7 +46,7 @@ from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.group_requests import GroupRequests
-from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
+from kvorum_server.multigroup.leadership import hand_over, hand_over_to_healthy
 from kvorum_server.multigroup.membership import MembershipManager, SecretSource
 from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
 from kvorum_server.multigroup.reclaim import Reclaims
@@ -589,11 +589,11 @@ class ReplicaManager:
                 self._skipper.check(replica)
             if replica.is_leader:
                 self._group_requests.run_deferred_requests(replica, outbox)
-            if space.is_full:
+            if space.is_full or replica.consensus.has_inherited_backlog:
                 # Prefer a peer that passes `Fitness.may_lead`. The second call does nothing if a
                 # transfer has started.
-                leave_full_disk(self._activate(replica), self.fitness.fit_peers)
-                leave_full_disk(replica, self.fitness.working_peers)
+                hand_over_to_healthy(self._activate(replica), self.fitness.fit_peers)
+                hand_over_to_healthy(replica, self.fitness.working_peers)
         has_history = self.space.maintain()
         if self._reclaims.tick(self._now, tick, outbox) or has_history:
             self._skipper.stay_awake()

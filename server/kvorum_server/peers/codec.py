@@ -181,13 +181,13 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
     return Entry(proto.index, proto.term, kind, proto.stamp, proto.level, proto.payload)
 
 
-def _rows(fields: list[Any], optional: Any) -> Iterator[Any]:
-    """Yield one tuple per heartbeat from the lists in `fields`; raise MalformedFrame if their
-    lengths differ. The last value is from `optional`, or 0 if the sender has omitted that list.
+def _rows(fields: list[Any], optional: list[Any]) -> Iterator[Any]:
+    """Yield one tuple per heartbeat from the lists in `fields` and `optional`; raise MalformedFrame
+    if their lengths differ. An optional list that the sender has omitted yields 0.
     """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])
-    columns.append(optional[:] or [0] * count)
+    columns += [field[:] or [0] * count for field in optional]
     if any(len(column) != count for column in columns):
         raise MalformedFrame(
             "the peer sent a malformed heartbeat batch: its lists must have one item for each "
@@ -214,7 +214,7 @@ def _encode_requests(
 def _decode_requests(proto: peer_pb2.HeartbeatRequests) -> list[Envelope]:
     columns: list[Any] = [proto.group, proto.source_replica, proto.target_replica, proto.term]
     columns += [proto.commit, proto.round_boot, proto.round_counter, proto.echo, proto.disk_full]
-    rows = _rows(columns, proto.log_time)
+    rows = _rows(columns, [proto.log_time])
     envelopes = []
     for group, source, target, term, commit, boot, counter, echo, full, log_time in rows:
         message = HeartbeatRequest(term, commit, ReadRound(boot, counter), echo, full, log_time)
@@ -234,19 +234,21 @@ def _encode_responses(
     proto.sent_at.extend([message.sent_at for _, message in sent])
     proto.disk_full.extend([message.disk_full for _, message in sent])
     proto.watched.extend([message.watched for _, message in sent])
-    # The list is optional: `_rows` reads a missing list as all false.
+    # These lists are optional: `_rows` reads a missing list as all false.
     if any(message.rebuilding for _, message in sent):
         proto.rebuilding.extend([message.rebuilding for _, message in sent])
+    if any(message.is_behind for _, message in sent):
+        proto.is_behind.extend([message.is_behind for _, message in sent])
 
 
 def _decode_responses(proto: peer_pb2.HeartbeatResponses) -> list[Envelope]:
     columns: list[Any] = [proto.group, proto.source_replica, proto.target_replica, proto.term]
     columns += [proto.round_boot, proto.round_counter, proto.sent_at, proto.disk_full]
-    rows = _rows([*columns, proto.watched], proto.rebuilding)
+    rows = _rows([*columns, proto.watched], [proto.rebuilding, proto.is_behind])
     envelopes = []
-    for group, source, target, term, boot, counter, at, full, watched, rebuilding in rows:
+    for group, source, target, term, boot, counter, at, full, watched, rebuilding, behind in rows:
         message = HeartbeatResponse(
-            term, ReadRound(boot, counter), at, full, bool(watched), bool(rebuilding)
+            term, ReadRound(boot, counter), at, full, bool(watched), bool(rebuilding), bool(behind)
         )
         envelopes.append(Envelope(group, source, target, message))
     return envelopes
