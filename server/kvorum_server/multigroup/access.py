@@ -47,6 +47,7 @@ from kvorum_server.auth.tokens import (
 from kvorum_server.config import Config
 from kvorum_server.events import Proposed, Queried
 from kvorum_server.multigroup.cluster_view import ClusterView
+from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
@@ -360,7 +361,7 @@ class Access:
     # --- Authorization ---
 
     def authorizer(
-        self, request: Proposed | Queried, replica: Replica
+        self, request: Proposed | Queried, replica: ReplicaBase
     ) -> Authorizer | Error | None:
         """Return an Authorizer for `request`, an Error that rejects the whole batch, or None if
         auth is disabled.
@@ -387,7 +388,7 @@ class Access:
             is_current=replica.is_leader or self.is_confirmed,
         )
 
-    def _reads_only_old_data(self, request: Proposed | Queried, replica: Replica) -> bool:
+    def _reads_only_old_data(self, request: Proposed | Queried, replica: ReplicaBase) -> bool:
         return (
             isinstance(request, Queried)
             and all(query.consistency == Query.STALE for query in request.queries)

@@ -59,7 +59,6 @@ from kvorum_server.placement.bootstrap import initial_configurations
 from kvorum_server.replica.batching import error_result
 from kvorum_server.replica.outbox import Outbox, TurnBudget
 from kvorum_server.replica.replica import Replica
-from kvorum_server.replica.requests import NODES
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import BootstrapRecord
@@ -253,6 +252,7 @@ class ReplicaManager:
         active = self._active.values()
         for replica in active:
             if replica.requests.has_new:
+                replica.requests.admit_waiting(self._level, self.access.authorizer, outbox)
                 replica.requests.propose(self._level, outbox)
         self._drain(list(active), outbox)
         self._drain(self._apply(outbox), outbox)
@@ -361,10 +361,7 @@ class ReplicaManager:
             case Proposed():
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:
-                    authorizer = None
-                    if event.connection != NODES:
-                        authorizer = self.access.authorizer(event, replica)
-                    replica.requests.submit(event, self._level, authorizer, outbox)
+                    replica.requests.submit(event, self._level, self.access.authorizer, outbox)
             case Queried():
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:

@@ -83,8 +83,10 @@ class Batch:
         self.encoded: list[bytes] = []
         self.size = self.weight = 0
         """The encoded bytes and the estimated cost of the commands (see ``Batcher``)."""
+        self.work = 0
+        """The work that counts toward the leader's limit (see ``admission_queue.py``)."""
         self.arrived_at = self.taken_at = 0.0
-        """When the first command arrived and when the entry was created, for metrics."""
+        """When the first command arrived and when the entry was created."""
 
     def payload(self, prefix: bytes = b"") -> bytes:
         return b"".join([prefix, *self.encoded])
@@ -383,10 +385,11 @@ class Batcher:
         self._lease_keys = lease_keys
         self._prepared_keys = prepared_keys
         self.batches: list[Batch] = []
-        self.commands = self.size = 0
+        self.commands = self.size = self.work = 0
         """The totals of ``batches``."""
 
     def set_limits(self, config: Config) -> None:
+        self._config = config
         self._range_weight = config.range_keys_max
         # A command that may start a sweep needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
@@ -394,7 +397,8 @@ class Batcher:
         # too, because a delete must read the large ones that were written below feature level 6.
         self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
 
-    def add(self, connection: int, admitted: Admitted) -> None:
+    def add(self, connection: int, admitted: Admitted, is_limited: bool = False) -> None:
+        """Add the commands. If `is_limited`, their weight also counts as ``Batch.work``."""
         if not admitted.submissions:
             return
         submissions = admitted.submissions
@@ -403,12 +407,9 @@ class Batcher:
         # Each put has the weight 1, so a batch of only puts needs no calculation.
         if operations.count("put") != weight:
             weight = sum(map(self._weight, operations, submissions))
-        self._add(connection, admitted, operations, weight)
-
-    def _add(self, connection: int, admitted: Admitted, operations: list[str], weight: int) -> None:
         is_large = weight > self._commands_max or len(admitted.encoded) > self._bytes_max
         if is_large and len(admitted.submissions) > 1:
-            self._add_in_parts(connection, admitted)
+            self._add_in_parts(connection, admitted, is_limited)
             return
         batch = self._batch_that_fits(weight, len(admitted.encoded))
         batch.submissions += admitted.submissions
@@ -419,6 +420,9 @@ class Batcher:
         batch.weight += weight
         self.commands += len(operations)
         self.size += len(admitted.encoded)
+        if is_limited:
+            batch.work += weight
+            self.work += weight
 
     def _batch_that_fits(self, weight: int, size: int) -> Batch:
         if self.batches:
@@ -429,10 +433,17 @@ class Batcher:
         self.batches.append(Batch())
         return self.batches[-1]
 
-    def _add_in_parts(self, connection: int, admitted: Admitted) -> None:
+    def _add_in_parts(self, connection: int, admitted: Admitted, is_limited: bool) -> None:
         for submission, request in zip(admitted.submissions, admitted.ids, strict=True):
             encoded = CommandBatch(submissions=[submission]).SerializeToString()
-            self.add(connection, Admitted([submission], [request], encoded))
+            self.add(connection, Admitted([submission], [request], encoded), is_limited)
+
+    def weigh(self, submission: Submission) -> int:
+        """Return the weight of a command that has not been validated yet."""
+        operation = submission.WhichOneof("command") or ""
+        if operation != "put" and check_command_lengths(submission, self._config) is not None:
+            return 1  # weighing its lists could block the node, and it will be rejected
+        return self._weight(operation, submission)
 
     def _weight(self, operation: str, submission: Submission) -> int:
         """Estimate a command's cost in keys. The types that are not listed count as one key."""
@@ -502,7 +513,7 @@ class Batcher:
 
     def take(self) -> list[Batch]:
         batches, self.batches = self.batches, []
-        self.commands = self.size = 0
+        self.commands = self.size = self.work = 0
         return batches
 
 

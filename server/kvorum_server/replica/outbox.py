@@ -124,7 +124,7 @@ class Outbox:
         self.budget = TurnBudget(Config()) if budget is None else budget
         self.auditor = Auditor((), is_on=False) if auditor is None else auditor
         self.moment = moment
-        """The monotonic time of the turn in seconds, for metrics and for the timing of scans."""
+        """The monotonic time of the turn in seconds, for metrics, admission and scans."""
         self.arrived_at = arrived_at
         """When the turn's first event arrived, in seconds."""
         self.urgent: dict[NodeId, list[Envelope]] = {}

@@ -1,16 +1,17 @@
 """Tracks the client requests of one replica, from their validation to their reply.
 
-Commands that arrive together share a log entry if they fit (see ``batching.py``), and get their
-replies when the entry is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its
-read index, a stale one for the end of the turn.
+Commands wait in ``admission_queue.py`` while the leader has too much work to apply. Those that are
+admitted together share a log entry if they fit (see ``batching.py``), and get their replies when
+the entry is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its read index, a
+stale one for the end of the turn.
 
 Every request gets exactly one reply, unless the node fails or the client disconnects.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
 from kvorum_proto.command_pb2 import (
     INVALID_REQUEST,
@@ -32,6 +33,7 @@ from kvorum_server.events import Abandoned, Proposed, Queried
 from kvorum_server.kv.commands.admission import check_query_lengths
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.timeline import time_prefix
+from kvorum_server.replica.admission_queue import AdmissionQueue, WorkLimit
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import (
     Admitted,
@@ -80,13 +82,21 @@ AWAITED_EXPIRY: Final = 0
 expiry, so that neither delays the other.
 """
 
+Authorize: TypeAlias = Callable[[Proposed, ReplicaBase], Authorizer | Error | None]
+"""Returns the Authorizer of a client's commands, an Error that rejects all of them, or None if auth
+is disabled.
+"""
+
 
 class Pending:
-    """An entry that this leader has appended but not yet applied."""
+    """An entry that this leader has appended but not yet applied. `work` is the clients' unapplied
+    work up to and including the entry.
+    """
 
-    def __init__(self, term: int, batch: Batch) -> None:
+    def __init__(self, term: int, batch: Batch, work: int) -> None:
         self.term = term
         self.batch = batch
+        self.work = work
 
 
 class Requests:
@@ -97,9 +107,14 @@ class Requests:
         self._config = config
         self._urgent = Batcher(config, self._lease_keys, self._prepared_keys)
         self._batcher = Batcher(config, self._lease_keys, self._prepared_keys)
+        self._queue = AdmissionQueue(self._batcher.weigh)
+        self._limit = WorkLimit()
+        self._appended_work = 0
+        """The total ``Batch.work`` in ``_pending``."""
         self._pending: dict[int, Pending] = {}
         """Keyed by log index."""
         self._pending_commands = 0
+        """The admitted commands that are not applied yet."""
         self._own: Counter[int] = Counter()
         """The number of the node's own commands in flight, by slot (see ``THIS_NODE``)."""
         self._own_new: list[Admitted] = []
@@ -139,35 +154,71 @@ class Requests:
         """The number of accepted commands that are not applied yet. This includes the node's own,
         except those that are still in ``follow_ups``.
         """
-        return self._pending_commands
+        return self._pending_commands + self._queue.commands
 
     # --- Admission ---
 
-    def submit(
+    def submit(self, proposed: Proposed, level: int, authorize: Authorize, outbox: Outbox) -> None:
+        """Admit a client's commands to the next entry, make them wait, or reject them."""
+        # The limits do not apply to lease renewals, or to requests from nodes, which release locks
+        # and so reduce the load.
+        is_exempt = _is_exempt(proposed)
+        rejection = self._check_request(
+            0 if is_exempt else self.pending_commands + len(proposed.ids)
+        )
+        if rejection is not None:
+            self._reject(proposed.connection, list(proposed.ids), rejection, outbox)
+        elif is_exempt:
+            self._admit(proposed, outbox.arrived_at, level, authorize, outbox)
+        else:
+            self._queue.add(proposed, outbox.arrived_at)
+            self.admit_waiting(level, authorize, outbox)
+
+    def admit_waiting(self, level: int, authorize: Authorize, outbox: Outbox) -> None:
+        """Admit waiting commands until the unapplied work reaches its limit."""
+        if self._replica.consensus.transferee is not None:
+            # The log would reject them too, and validating them first would delay the transfer.
+            self._reject_waiting(self._busy(), outbox)
+        self._limit.adjust(outbox.moment)
+        while self._can_admit():
+            proposed, arrived_at = self._queue.take(self._free_work())
+            self._admit(proposed, arrived_at, level, authorize, outbox)
+
+    def _free_work(self) -> int:
+        return self._limit.work - self._appended_work - self._batcher.work
+
+    def _can_admit(self) -> bool:
+        return self._queue.commands > 0 and self._free_work() > 0
+
+    def _reject_waiting(self, result: bytes, outbox: Outbox) -> None:
+        for connection in self._queue.connections():
+            self._reject(connection, self._queue.remove(connection), result, outbox)
+
+    def _reject(self, connection: int, ids: list[int], result: bytes, outbox: Outbox) -> None:
+        self._replica.reply(connection, ids, [result] * len(ids), outbox)
+
+    def _admit(
         self,
         proposed: Proposed,
+        arrived_at: float,
         level: int,
-        authorizer: Authorizer | Error | None,
+        authorize: Authorize,
         outbox: Outbox,
     ) -> None:
-        """Validate a client's commands, and queue them for the next entry or reject them.
+        """Validate the commands, and add them to the next entry or reject them.
 
-        An Error as `authorizer` rejects every command, for example after failed authentication.
+        Permissions, locks and disk space are checked only now, because they may have changed while
+        the commands waited.
         """
         replica = self._replica
         connection = proposed.connection
         ids = proposed.ids
         from_node = connection == NODES
-        # `pending_commands_max` does not apply to lease renewals, or to requests from nodes, which
-        # release locks and so reduce the load.
-        waiting = 0 if proposed.urgent or from_node else self._pending_commands + len(ids)
-        rejection = self._check_request(waiting)
-        if rejection is None and isinstance(authorizer, Error):
-            rejection = Result(error=authorizer).SerializeToString()
-        if rejection is not None:
-            replica.reply(connection, list(ids), [rejection] * len(ids), outbox)
+        authorizer = None if from_node else authorize(proposed, replica)
+        if isinstance(authorizer, Error):
+            result = Result(error=authorizer).SerializeToString()
+            self._reject(connection, list(ids), result, outbox)
             return
-        assert not isinstance(authorizer, Error), "an Error was handled above"
         admitted = admit(
             proposed.commands,
             ids,
@@ -196,9 +247,10 @@ class Requests:
             return
         self.flush_postponed()
         batcher = self._urgent if proposed.urgent else self._batcher
-        batcher.add(connection, admitted)
-        if batcher.batches and not batcher.batches[0].arrived_at:
-            batcher.batches[0].arrived_at = outbox.arrived_at
+        batcher.add(connection, admitted, not _is_exempt(proposed))
+        for batch in batcher.batches:
+            if not batch.arrived_at:
+                batch.arrived_at = arrived_at
 
     def submit_queries(
         self,
@@ -361,6 +413,10 @@ class Requests:
         limit = self._config.pending_commands_max
         return busy_result(retry_after_ms(waiting / limit)) if waiting > limit else None
 
+    def _busy(self) -> bytes:
+        backlog = self.pending_commands / self._config.pending_commands_max
+        return busy_result(retry_after_ms(backlog))
+
     def _check_stale_read(self, staleness_ms_max: int) -> bytes | None:
         if self._replica.consensus.rebuilding:
             return REBUILDING
@@ -380,15 +436,17 @@ class Requests:
         self._replica.reply(event.connection, ids, [result] * len(ids), outbox)
 
     def forget(self, connection: int) -> None:
+        """Drop the queries and the waiting commands of a closed connection."""
+        self._queue.remove(connection)
         self.reads.forget(connection)
 
     @property
     def has_new(self) -> bool:
-        """Whether :meth:`propose` has commands to append or a read index to request."""
+        """Whether there are commands to admit or append, or a read index to request."""
         if self._own_new or self._follow_ups_are_due or self._query_was_blocked:
             return True
         has_due_batch = self._has_batches and not self._is_collecting()
-        return has_due_batch or self.reads.has_new
+        return has_due_batch or self.reads.has_new or self._can_admit()
 
     @property
     def _has_batches(self) -> bool:
@@ -461,7 +519,8 @@ class Requests:
         outcome = self._replica.append(EntryKind.COMMANDS, level, payload)
         if not isinstance(outcome, Entry):
             return outcome
-        self._pending[outcome.index] = Pending(outcome.term, batch)
+        self._appended_work += batch.work
+        self._pending[outcome.index] = Pending(outcome.term, batch, self._appended_work)
         return None
 
     def _propose_follow_ups(self, level: int, outbox: Outbox) -> None:
@@ -483,11 +542,8 @@ class Requests:
 
     def _reject_batch(self, batch: Batch, rejection: ProposeRejection, outbox: Outbox) -> None:
         self._pending_commands -= len(batch.submissions)
-        if rejection is ProposeRejection.NOT_LEADER:
-            result = _not_leader(self._replica)
-        else:
-            backlog = self._pending_commands / self._config.pending_commands_max
-            result = busy_result(retry_after_ms(backlog))
+        is_leader = rejection is not ProposeRejection.NOT_LEADER
+        result = self._busy() if is_leader else _not_leader(self._replica)
         position = 0
         for connection, ids in batch.clients:
             if connection == THIS_NODE and rejection is ProposeRejection.LOG_FULL:
@@ -515,8 +571,17 @@ class Requests:
         assert pending.term == entry.term, "a leader's own entry was replaced"
         if self._replica.log_time - entry.stamp <= FAST_COMMIT_MS:
             self._commits_are_fast_until = self._replica.consensus.now_ms + FAST_COMMIT_AGE_MS
-        self._pending_commands -= len(pending.batch.submissions)
-        return pending.batch
+        batch = pending.batch
+        self._pending_commands -= len(batch.submissions)
+        if batch.work:
+            self._appended_work -= batch.work
+            self._limit.measure(
+                pending.work,
+                appended_at=batch.taken_at,
+                committed_at=self._replica.log_timings.of(entry.index)[1],
+                is_saturated=self._queue.commands > 0,
+            )
+        return batch
 
     def reply_early(self, entry: Entry, results: list[bytes], outbox: Outbox) -> None:
         """Send the predicted `results` of the committed but unapplied `entry`. An empty result
@@ -583,8 +648,9 @@ class Requests:
             results = [_not_leader(replica)] * len(admitted.ids)
             replica.reply(connection, admitted.ids, results, outbox)
         self._postponed.clear()
+        self._reject_waiting(_not_leader(replica), outbox)
         self._pending.clear()
-        self._pending_commands = 0
+        self._pending_commands = self._appended_work = 0
         for admitted in self.follow_ups.values():
             self._own.subtract(admitted.ids)
         self.follow_ups.clear()
@@ -614,6 +680,11 @@ class Requests:
     def check_invariants(self, *, is_leader: bool) -> None:
         assert self._pending_commands >= 0
         assert not self._pending or is_leader
+        assert self._appended_work == sum(entry.batch.work for entry in self._pending.values())
+
+
+def _is_exempt(proposed: Proposed) -> bool:
+    return proposed.urgent or proposed.connection == NODES
 
 
 def _only_finishes(admitted: Admitted) -> bool:

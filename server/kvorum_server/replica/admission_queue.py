@@ -1,0 +1,172 @@
+"""Keeps clients' commands out of a leader's log until the leader can apply them soon.
+
+Entries are applied in order, so a lease renewal waits for every entry before it. The leader
+therefore limits the *work* of the client commands that it has admitted but not applied. Work is the
+weight of the commands (see ``Batcher``). Lease renewals and the commands of nodes are exempt.
+
+The time that a unit takes depends on the commands, the machine and the node's other groups. The
+limit is therefore adjusted continuously, so that a committed entry waits for about
+``APPLY_WAIT_SECONDS``.
+
+Further commands wait here, unparsed and in their order of arrival. Connections take turns, so a
+bulk writer does not delay a client with a few commands.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from kvorum_proto.command_pb2 import CommandBatch, Submission
+from kvorum_server.events import Proposed
+
+APPLY_WAIT_SECONDS: Final = 0.2
+
+WORK_MIN: Final = 256
+WORK_INITIAL: Final = 1024
+"""The limit with which a burst of commands starts."""
+WORK_MAX: Final = 16384
+"""Bounds the delay if cheap commands have raised the limit, and expensive ones follow."""
+
+SHARE_MIN: Final = 64
+"""The least work that a connection is granted in its turn, because each turn has a fixed cost."""
+
+
+class WorkLimit:
+    """The limit on the work that a leader has admitted but not applied.
+
+    >>> limit = WorkLimit()
+    >>> limit.measure(4000, appended_at=1.0, committed_at=1.0, is_saturated=True)
+    >>> limit.adjust(1.5); limit.work
+    1600
+    """
+
+    def __init__(self) -> None:
+        self.work = WORK_INITIAL
+        self._measured_work = 0
+        """The work in the latest measurement, or 0 if that has been used."""
+        self._appended_at = self._committed_at = 0.0
+        self._limit_min = WORK_INITIAL
+
+    def measure(
+        self, work: int, *, appended_at: float, committed_at: float, is_saturated: bool
+    ) -> None:
+        """Record that an entry is being applied. `work` is the unapplied work when the entry was
+        appended, including its own. `is_saturated` means that commands are waiting.
+        """
+        self._measured_work = work
+        self._appended_at = appended_at
+        self._committed_at = max(appended_at, committed_at)
+        # Without waiting commands, a long delay says little about how much work the node can do.
+        self._limit_min = WORK_MIN if is_saturated else WORK_INITIAL
+
+    def adjust(self, moment: float) -> None:
+        """Derive the limit from the latest measurement. `moment` is the time of a later turn, so
+        that the measurement includes applying the entry itself.
+        """
+        if not self._measured_work:
+            return
+        # The time until the commit is allowed in addition. Otherwise the limit would shrink on a
+        # slow disk or network, where more work in flight adds no delay.
+        allowed = self._committed_at - self._appended_at + APPLY_WAIT_SECONDS
+        elapsed = moment - self._appended_at
+        factor = 2.0 if allowed >= 2 * elapsed else allowed / elapsed
+        self.work = max(self._limit_min, min(WORK_MAX, round(self._measured_work * factor)))
+        self._measured_work = 0
+
+
+class WaitingBatch:
+    """A client's batch of commands, which arrived at the moment `arrived_at`."""
+
+    def __init__(self, proposed: Proposed, arrived_at: float) -> None:
+        self.proposed = proposed
+        self.arrived_at = arrived_at
+        self._submissions: list[Submission] | None = None
+        self._taken = 0
+
+    @property
+    def ids(self) -> tuple[int, ...]:
+        """The request ids of the commands that are still waiting."""
+        return self.proposed.ids[self._taken :]
+
+    @property
+    def is_empty(self) -> bool:
+        return self._taken == len(self.proposed.ids)
+
+    def take(self, work: int, weigh: Callable[[Submission], int]) -> Proposed:
+        """Remove and return the first commands that reach the weight `work`, or all of them."""
+        proposed = self.proposed
+        if self._submissions is None:
+            self._submissions = _divisible_commands(proposed)
+        submissions = self._submissions
+        start = end = self._taken
+        while end < len(submissions) and work > 0:
+            work -= weigh(submissions[end])
+            end += 1
+        if start == 0 and end == len(submissions):
+            self._taken = len(proposed.ids)
+            return proposed
+        self._taken = end
+        commands = CommandBatch(submissions=submissions[start:end]).SerializeToString()
+        ids = proposed.ids[start:end]
+        return Proposed(
+            proposed.connection, proposed.group, ids, commands, False, proposed.identity
+        )
+
+
+def _divisible_commands(proposed: Proposed) -> list[Submission]:
+    """Return the commands of `proposed`, or an empty list if it is a single command or malformed.
+    ``batching.admit`` rejects a malformed batch as a whole.
+    """
+    if len(proposed.ids) == 1:
+        return []
+    try:
+        submissions = CommandBatch.FromString(proposed.commands).submissions[:]
+    except DecodeError:
+        return []
+    return submissions if len(submissions) == len(proposed.ids) else []
+
+
+class AdmissionQueue:
+    """The commands that wait for admission to one group. `weigh` returns a command's weight."""
+
+    def __init__(self, weigh: Callable[[Submission], int]) -> None:
+        self._weigh = weigh
+        self._by_connection: dict[int, deque[WaitingBatch]] = {}
+        """The first connection has the next turn."""
+        self.commands = 0
+
+    def add(self, proposed: Proposed, arrived_at: float) -> None:
+        batches = self._by_connection.get(proposed.connection)
+        if batches is None:
+            batches = self._by_connection[proposed.connection] = deque()
+        batches.append(WaitingBatch(proposed, arrived_at))
+        self.commands += len(proposed.ids)
+
+    def take(self, work: int) -> tuple[Proposed, float]:
+        """Remove the next connection's share of `work`, which is at least one command. Return these
+        commands and their time of arrival.
+        """
+        share = max(SHARE_MIN, work // len(self._by_connection))
+        connection = next(iter(self._by_connection))
+        batches = self._by_connection.pop(connection)
+        batch = batches[0]
+        proposed = batch.take(share, self._weigh)
+        self.commands -= len(proposed.ids)
+        if batch.is_empty:
+            batches.popleft()
+        if batches:
+            self._by_connection[connection] = batches
+        return proposed, batch.arrived_at
+
+    def remove(self, connection: int) -> list[int]:
+        """Remove the commands of `connection`, and return their request ids."""
+        ids: list[int] = []
+        for batch in self._by_connection.pop(connection, ()):
+            ids += batch.ids
+        self.commands -= len(ids)
+        return ids
+
+    def connections(self) -> list[int]:
+        return list(self._by_connection)
