@@ -96,6 +96,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         """The microseconds spent frozen, which no clock counts."""
         self._ignores_errors = False
         self._tasks: list[NumberedTask[Any]] = []
+        self._prune_at = TASKS_KEPT
         self._pending_errors: list[BaseException] = []
 
     # --- Lifecycle ---
@@ -280,8 +281,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         """Create a task that starts in the next pass."""
         assert isinstance(coro, Coroutine)
         task = NumberedTask(self._number(), coro, loop=self, name=name, context=context)
-        if len(self._tasks) >= TASKS_KEPT:
+        if len(self._tasks) >= self._prune_at:
             self._tasks = [each for each in self._tasks if not each.done() or _is_lost(each)]
+            # Doubling keeps the total cost linear if thousands of tasks run concurrently.
+            self._prune_at = max(TASKS_KEPT, 2 * len(self._tasks))
         self._tasks.append(task)
         return task
 
