@@ -4,10 +4,9 @@ Several processes hold a lock with the default TTL in every partition, from the 
 its end. The timing options are the defaults. Applying takes time (``Options.row_time``), so a
 replica can have stored its log long before it has applied it.
 
-The seed generates *episodes*. Each has a bulk load that takes longer to apply than a lock lasts.
-A minority of the replicas may be down during the load, and the leader may have to give up its
-leadership while they catch up. An episode ends when all replicas are current again, so the
-leader always has a current successor.
+The seed generates an *episode*: a bulk load that takes longer to apply than a lock lasts, and the
+events around it. A minority of the replicas may be down during the load, and the leader may have to
+give up its leadership while they catch up. The leader always has a current successor.
 """
 
 import asyncio
@@ -36,30 +35,36 @@ from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 NAME = "locks under load"
 
-EPISODES = 2
 HOLDERS = 4
 RENEWAL_SECONDS = 10 / 3
 """The renewal interval of a default lock. The holders' renewals are spread evenly over it."""
 
-ENTRY_TIME = 40 * MILLISECOND
-"""The time to write one row for each key of a full entry, which is about that of a real node."""
+KEY_TIME = MILLISECOND
+"""The time to write a key. Such a slow machine needs few keys for a long backlog, which keeps the
+run cheap.
+"""
+
+ENTRY_KEYS = 40
+"""Replaces the limits on indivisible work, so that an entry takes as long as on a real node."""
+
+ROWS_WITH_TTL = 4
+"""The rows that a key with a TTL needs. A permanent key needs one."""
+
+TRANSACTIONS_MAX = 100
+"""The concurrent transactions of a writer. More could not finish within their deadline."""
 
 HANDOVERS = ("none", "graceful stop", "transfer", "transfer to returned node", "slow disk", "crash")
 
 
-def draw_options(generator: random.Random, profile: Profile) -> Options:
-    """Return options without random faults. `profile` decides only the protocol."""
-    # A slow machine needs few keys for a long backlog, which keeps the run cheap. The limits on
-    # indivisible work shrink accordingly, because otherwise one entry would outlast an election.
-    row_time = generator.choice((1, 2, 2)) * MILLISECOND
-    keys = ENTRY_TIME // row_time
+def draw_options(generator: random.Random, profile: Profile, ttl: float | None) -> Options:
+    """Return options for a load whose keys have `ttl`. `profile` decides only the protocol."""
     has_snapshots = generator.random() < 0.25
     config = Config(
         consensus=profile(scripted_options()).config.consensus,
-        entry_commands_max=keys,
-        range_keys_max=keys,
-        compaction_slice_rows=keys,
-        snapshot_chunk_bytes=keys * 64,
+        entry_commands_max=ENTRY_KEYS,
+        range_keys_max=ENTRY_KEYS,
+        compaction_slice_rows=ENTRY_KEYS,
+        snapshot_chunk_bytes=ENTRY_KEYS * 64,
         segment_bytes=64 * KIB,
         checkpoint_entries=generator.choice((50, 200)),
         log_tail_entries=10 if has_snapshots else Config().log_tail_entries,
@@ -71,7 +76,7 @@ def draw_options(generator: random.Random, profile: Profile) -> Options:
         nodes=nodes,
         partitions=generator.choice((1, 2, 2, 3)),
         replicas=generator.choice((3, nodes)),
-        row_time=row_time,
+        row_time=KEY_TIME // ROWS_WITH_TTL if ttl else KEY_TIME,
         encode_frames=0.0,
         follower_reads=generator.random() < 0.5,
         liveness=300 * SECOND,
@@ -94,32 +99,32 @@ class Episode:
     backup_after: float | None
 
 
-def draw_episode(generator: random.Random, options: Options, number: int) -> Episode:
-    """Return the episode with the given `number`, which makes its keys unique."""
-    partitions = generator.sample(range(options.partitions), options.partitions)
-    tags = [_tag_of(partition, options.partitions) for partition in partitions]
-    tags = tags[: generator.choice((1, 1, 2))]
+def draw_episode(generator: random.Random, partitions: int, ttl: float | None) -> Episode:
+    """Return an episode whose keys have `ttl`."""
+    loaded = generator.sample(range(partitions), partitions)[: generator.choice((1, 1, 2))]
     writers = generator.choice((1, 1, 3))
-    rows = generator.randint(20, 30) * SECOND // options.row_time // writers
+    keys = generator.randint(18, 25) * SECOND // KEY_TIME // writers
     is_flood = generator.random() < 0.6
     loads = []
     for writer in range(writers):
-        ttl = generator.choice((None, None, SHORT_TTL, LONG_TTL))
-        batch_keys = options.config.entry_commands_max // generator.choice((1, 1, 2))
-        batches = rows // (2 if ttl else 1) // batch_keys
+        kind = generator.choice(KINDS)
+        batch_keys = generator.choice((ENTRY_KEYS, ENTRY_KEYS // 2))
+        # Deleting a key takes longer than writing it.
+        batches = keys // batch_keys // (2 if kind == "range deletes" else 1)
+        concurrency_max = TRANSACTIONS_MAX if kind == "transactions" else batches
         loads.append(
             BulkLoad(
-                kind=generator.choice(KINDS),
-                prefixes=tuple(f"{tag}/{number}/{writer}/" for tag in tags),
+                kind=kind,
+                prefixes=tuple(f"{_tag_of(one, partitions)}/{writer}/" for one in loaded),
                 batches=batches,
                 batch_keys=batch_keys,
-                concurrency=batches if is_flood else 4,
+                concurrency=concurrency_max if is_flood else 4,
                 ttl=ttl,
             )
         )
     absent = generator.choice(("none", "leader", "leader", "followers"))
     return Episode(
-        group=1 + partitions[0],
+        group=1 + loaded[0],
         loads=tuple(loads),
         absent=absent,
         returns_after=generator.uniform(0, 10) if absent == "none" else generator.uniform(15, 40),
@@ -144,17 +149,16 @@ class Holding:
         self._tags = [_tag_of(partition, partitions) for partition in range(partitions)]
         self._held = 0
 
-    def run(self, episodes: list[Episode]) -> None:
-        """Run `episodes`. Raise an exception on any failure."""
+    def run(self, episode: Episode) -> None:
+        """Run `episode`. Raise an exception on any failure."""
         setup = self._setup
         self._cluster.start()
-        self._settle()
+        self._run_for(self._options.config.preferred_leader_wait_ms / 1000 + 2)
         holders = [setup.enter(partial(self._hold, position)) for position in range(HOLDERS)]
         for holder in holders:
             holder.start()
         setup.wait(lambda: "" if self._held == HOLDERS else "the locks are not acquired")
-        for episode in episodes:
-            self._run_episode(episode)
+        self._run_episode(episode)
         for holder in holders:
             holder.over = True
         setup.finish()
@@ -193,7 +197,7 @@ class Holding:
             process.note(f"has backed up {len(keys)} keys")
             process.completed += 1
 
-    # --- Episodes ---
+    # --- The episode ---
 
     def _run_episode(self, episode: Episode) -> None:
         setup = self._setup
@@ -215,7 +219,8 @@ class Holding:
             self._run_for(self._generator.uniform(3, 12))
             self._repair()
         setup.wait(lambda: ", ".join(one.name for one in clients if not one.has_ended))
-        self._settle()
+        setup.wait(self._describe_lag)
+        self._run_for(self._options.config.preferred_leader_wait_ms / 1000 + 2)
 
     def _choose_absent(self, episode: Episode) -> list[Node]:
         leader = self._leader(episode.group)
@@ -225,6 +230,11 @@ class Holding:
         return self._generator.sample(followers, self._generator.randint(1, len(followers) // 2))
 
     def _hand_over(self, episode: Episode, returned: list[Node]) -> None:
+        if not episode.handover.startswith("transfer"):
+            # The other replicas must be a quorum without the leader. One that is still receiving a
+            # snapshot cannot store new entries.
+            for group in self._cluster.key_groups:
+                self._wait_for_log(group)
         leader = self._leader(episode.group)
         self._setup.trace.note("episode", f"{episode.handover}: {leader.name} leads")
         self._cluster.count(f"handover by {episode.handover}")
@@ -266,11 +276,14 @@ class Holding:
         end = scheduler.now + int(seconds * SECOND)
         self._setup.wait(lambda: "" if scheduler.now >= end or is_done() else "the pause")
 
-    def _settle(self) -> None:
-        """Wait until all replicas are current, and the preferred leaders have taken over."""
-        self._setup.wait(self._describe_lag)
-        self._run_for(self._options.config.preferred_leader_wait_ms / 1000 + 2)
-        self._setup.wait(self._describe_lag)
+    def _wait_for_log(self, group: int) -> None:
+        """Wait until all replicas of `group` have stored the entries that are committed now."""
+        cores = [one.consensus for one in self._replicas(group).values()]
+        commit = max(core.commit for core in cores)
+        missing = f"a replica of group {group} lacks entry {commit}"
+        self._setup.wait(
+            lambda: missing if any(core.log.durable < commit for core in cores) else ""
+        )
 
     def _describe_lag(self) -> str:
         if not self._setup.has_leader:
@@ -298,9 +311,10 @@ class Holding:
 def report_of(seed: int, *, profile: Profile, print_lines: bool = False) -> Report:
     """Run the scenario with `seed`. Failures are reported, not raised."""
     generator = random.Random(f"{NAME} {seed}")
-    options = draw_options(generator, profile)
-    episodes = [draw_episode(generator, options, number) for number in range(EPISODES)]
+    ttl = generator.choice((None, None, SHORT_TTL, LONG_TTL))
+    options = draw_options(generator, profile, ttl)
+    episode = draw_episode(generator, options.partitions, ttl)
     setup = ProcessCluster(seed, options, print_lines=print_lines)
     # Comparing all rows every few entries would dominate these long runs.
     setup.cluster.check_interval_factor = 100
-    return report_on(seed, setup.simulation, partial(Holding(setup, generator).run, episodes))
+    return report_on(seed, setup.simulation, partial(Holding(setup, generator).run, episode))

@@ -61,7 +61,13 @@ UNDER_LOAD = {
     "upkeep under load": sustained_loads.upkeep,
     "writers under load": sustained_loads.writers,
 }
-SCENARIOS = (*WITH_FAULTS, *UNDER_LOAD, *half_broken.FAULTS, *unreadable_states.FAULTS)
+SCENARIOS = (
+    *WITH_FAULTS,
+    *UNDER_LOAD,
+    *half_broken.FAULTS,
+    *unreadable_states.FAULTS,
+    holding.NAME,
+)
 
 
 def run_scenario(
