@@ -12,6 +12,7 @@ Further commands wait here, unparsed and in their order of arrival. Connections 
 bulk writer does not delay a client with a few commands.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -23,31 +24,32 @@ from kvorum_server.events import Proposed
 
 APPLY_WAIT_SECONDS: Final = 0.2
 
-WORK_MIN: Final = 256
-WORK_INITIAL: Final = 1024
-"""The limit with which a burst of commands starts."""
-WORK_MAX: Final = 16384
-"""Bounds the delay if cheap commands have raised the limit, and expensive ones follow."""
+ENTRIES_MIN: Final = 0.25
+ENTRIES_MAX: Final = 16.0
+"""The range of the limit, in full entries. The maximum bounds the delay if cheap commands have
+raised the limit, and expensive ones follow.
+"""
 
-SHARE_MIN: Final = 64
-"""The least work that a connection is granted in its turn, because each turn has a fixed cost."""
+SHARES_MAX: Final = 16
+"""The most shares into which the limit is divided, because admitting a share has a fixed cost."""
 
 
 class WorkLimit:
-    """The limit on the work that a leader has admitted but not applied.
+    """The limit on the work that a leader has admitted but not applied. A burst of commands
+    starts with `entry_work`, the work of a full entry.
 
-    >>> limit = WorkLimit()
+    >>> limit = WorkLimit(1024)
     >>> limit.measure(4000, appended_at=1.0, committed_at=1.0, is_saturated=True)
     >>> limit.adjust(1.5); limit.work
     1600
     """
 
-    def __init__(self) -> None:
-        self.work = WORK_INITIAL
+    def __init__(self, entry_work: int) -> None:
+        self.work = self._entry_work = entry_work
         self._measured_work = 0
         """The work in the latest measurement, or 0 if that has been used."""
         self._appended_at = self._committed_at = 0.0
-        self._limit_min = WORK_INITIAL
+        self._is_saturated = False
 
     def measure(
         self, work: int, *, appended_at: float, committed_at: float, is_saturated: bool
@@ -58,8 +60,7 @@ class WorkLimit:
         self._measured_work = work
         self._appended_at = appended_at
         self._committed_at = max(appended_at, committed_at)
-        # Without waiting commands, a long delay says little about how much work the node can do.
-        self._limit_min = WORK_MIN if is_saturated else WORK_INITIAL
+        self._is_saturated = is_saturated
 
     def adjust(self, moment: float) -> None:
         """Derive the limit from the latest measurement. `moment` is the time of a later turn, so
@@ -72,7 +73,10 @@ class WorkLimit:
         allowed = self._committed_at - self._appended_at + APPLY_WAIT_SECONDS
         elapsed = moment - self._appended_at
         factor = 2.0 if allowed >= 2 * elapsed else allowed / elapsed
-        self.work = max(self._limit_min, min(WORK_MAX, round(self._measured_work * factor)))
+        entries = self._measured_work * factor / self._entry_work
+        # Without waiting commands, a long delay says little about how much work the node can do.
+        entries_min = ENTRIES_MIN if self._is_saturated else 1.0
+        self.work = math.ceil(self._entry_work * max(entries_min, min(ENTRIES_MAX, entries)))
         self._measured_work = 0
 
 
@@ -144,11 +148,11 @@ class AdmissionQueue:
         batches.append(WaitingBatch(proposed, arrived_at))
         self.commands += len(proposed.ids)
 
-    def take(self, work: int) -> tuple[Proposed, float]:
-        """Remove the next connection's share of `work`, which is at least one command. Return these
-        commands and their time of arrival.
+    def take(self, free: int, limit: int) -> tuple[Proposed, float]:
+        """Remove the next connection's share of the work `limit`, of which `free` is unused. Return
+        these commands, at least one, and their time of arrival.
         """
-        share = max(SHARE_MIN, work // len(self._by_connection))
+        share = min(free, math.ceil(limit / min(SHARES_MAX, len(self._by_connection))))
         connection = next(iter(self._by_connection))
         batches = self._by_connection.pop(connection)
         batch = batches[0]

@@ -108,7 +108,7 @@ class Requests:
         self._urgent = Batcher(config, self._lease_keys, self._prepared_keys)
         self._batcher = Batcher(config, self._lease_keys, self._prepared_keys)
         self._queue = AdmissionQueue(self._batcher.weigh)
-        self._limit = WorkLimit()
+        self._limit = WorkLimit(config.entry_commands_max)
         self._appended_work = 0
         """The total ``Batch.work`` in ``_pending``."""
         self._pending: dict[int, Pending] = {}
@@ -181,7 +181,7 @@ class Requests:
             self._reject_waiting(self._busy(), outbox)
         self._limit.adjust(outbox.moment)
         while self._can_admit():
-            proposed, arrived_at = self._queue.take(self._free_work())
+            proposed, arrived_at = self._queue.take(self._free_work(), self._limit.work)
             self._admit(proposed, arrived_at, level, authorize, outbox)
 
     def _free_work(self) -> int:
