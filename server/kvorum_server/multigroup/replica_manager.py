@@ -79,6 +79,10 @@ def _requires_tls(config: Config) -> bool:
     return bool(config.tls_certificate) and config.tls_plain == "refused"
 
 
+def _last_served(replica: Replica) -> int:
+    return replica.last_served
+
+
 class NodeRandomness(Randomness, SecretSource, Protocol):
     """The source of all randomness in a node."""
 
@@ -110,6 +114,8 @@ class ReplicaManager:
         """The log time that each partition must store before the node stops."""
         self._active: dict[GroupId, Replica] = {}
         """The replicas that the current or next turn visits. All others are idle."""
+        self._served = 0
+        """Counts the times that a replica has applied entries (see ``Replica.last_served``)."""
         self._overlay = Overlay(engine)
         self._clock = engine.clock
         self._replicas = ReplicaRegistry(
@@ -325,8 +331,16 @@ class ReplicaManager:
                 if self.space.status.engine_is_behind and not replica.is_leader:
                     continue
                 if not must_delay_apply or not replica.postpone_backlog():
-                    replica.apply(outbox)
                     applying.append(replica)
+        # One entry can use up the turn's budget, so the group that has waited longest goes first.
+        if len(applying) > 1:
+            applying.sort(key=_last_served)
+        for replica in applying:
+            commands = outbox.budget.commands
+            replica.apply(outbox)
+            if outbox.budget.commands < commands:
+                self._served += 1
+                replica.last_served = self._served
         return applying
 
     def _can_apply(self, replica: Replica) -> bool:

@@ -25,7 +25,7 @@ from kvorum_server.events import Proposed
 APPLY_WAIT_SECONDS: Final = 0.2
 
 ENTRIES_MIN: Final = 0.25
-ENTRIES_MAX: Final = 16.0
+ENTRIES_MAX: Final = 8.0
 """The range of the limit, in full entries. The maximum bounds the delay if cheap commands have
 raised the limit, and expensive ones follow.
 """
@@ -54,7 +54,7 @@ class WorkLimit:
     def measure(
         self, work: int, *, appended_at: float, committed_at: float, is_saturated: bool
     ) -> None:
-        """Record that an entry is being applied. `work` is the unapplied work when the entry was
+        """Record that an entry was applied. `work` is the unapplied work when the entry was
         appended, including its own. `is_saturated` means that commands are waiting.
         """
         self._measured_work = work

@@ -85,6 +85,8 @@ class Batch:
         """The encoded bytes and the estimated cost of the commands (see ``Batcher``)."""
         self.work = 0
         """The work that counts toward the leader's limit (see ``admission_queue.py``)."""
+        self.work_in_log = 0
+        """The unapplied ``work`` in the log when this entry was appended, including its own."""
         self.arrived_at = self.taken_at = 0.0
         """When the first command arrived and when the entry was created."""
 

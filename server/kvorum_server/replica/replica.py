@@ -131,6 +131,8 @@ class Replica(ReplicaBase):
         self._backlog_is_due = False
         """Whether a follower must apply its backlog now instead of at the next tick."""
         self._turns_waited = 0
+        self.last_served = 0
+        """Orders the replicas of a node by when they last applied entries."""
         self._was_leader = False
         self._logged_role: dict[str, str | int] = {}
         """The last role change that was logged."""

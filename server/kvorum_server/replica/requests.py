@@ -48,6 +48,7 @@ from kvorum_server.replica.batching import (
 )
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.reads import ReadQueue
+from kvorum_server.replica.timing import errors_in
 from kvorum_server.state_machine import commands_in
 from kvorum_server.types import Entry, EntryKind
 
@@ -89,14 +90,11 @@ is disabled.
 
 
 class Pending:
-    """An entry that this leader has appended but not yet applied. `work` is the clients' unapplied
-    work up to and including the entry.
-    """
+    """An entry that this leader has appended but not yet applied."""
 
-    def __init__(self, term: int, batch: Batch, work: int) -> None:
+    def __init__(self, term: int, batch: Batch) -> None:
         self.term = term
         self.batch = batch
-        self.work = work
 
 
 class Requests:
@@ -520,7 +518,8 @@ class Requests:
         if not isinstance(outcome, Entry):
             return outcome
         self._appended_work += batch.work
-        self._pending[outcome.index] = Pending(outcome.term, batch, self._appended_work)
+        batch.work_in_log = self._appended_work
+        self._pending[outcome.index] = Pending(outcome.term, batch)
         return None
 
     def _propose_follow_ups(self, level: int, outbox: Outbox) -> None:
@@ -571,17 +570,9 @@ class Requests:
         assert pending.term == entry.term, "a leader's own entry was replaced"
         if self._replica.log_time - entry.stamp <= FAST_COMMIT_MS:
             self._commits_are_fast_until = self._replica.consensus.now_ms + FAST_COMMIT_AGE_MS
-        batch = pending.batch
-        self._pending_commands -= len(batch.submissions)
-        if batch.work:
-            self._appended_work -= batch.work
-            self._limit.measure(
-                pending.work,
-                appended_at=batch.taken_at,
-                committed_at=self._replica.log_timings.of(entry.index)[1],
-                is_saturated=self._queue.commands > 0,
-            )
-        return batch
+        self._pending_commands -= len(pending.batch.submissions)
+        self._appended_work -= pending.batch.work
+        return pending.batch
 
     def reply_early(self, entry: Entry, results: list[bytes], outbox: Outbox) -> None:
         """Send the predicted `results` of the committed but unapplied `entry`. An empty result
@@ -610,6 +601,15 @@ class Requests:
             batch.taken_at,
             *replica.log_timings.of(replica.applied[0] + 1),
         )
+        # Rejections cost almost nothing. They would raise the limit while a backup locks all keys,
+        # just before the same commands are retried and succeed.
+        if batch.work and 2 * errors_in(results) <= len(results):
+            self._limit.measure(
+                batch.work_in_log,
+                appended_at=batch.taken_at,
+                committed_at=moments[3],
+                is_saturated=self._queue.commands > 0,
+            )
         for connection, ids in batch.clients:
             end = position + len(ids)
             own_results = results[position:end]
