@@ -12,6 +12,7 @@
     python -m bench storage        disk use, bytes written and CPU time of loads and catch-ups
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
     python -m bench availability   recovery from faults with TLS, auth and many clients
+    python -m bench bulk           renewals beside a bulk load, and after a node has missed one
     python -m bench expiring       memory, restart and expiry with --keys keys that have a TTL
     python -m bench window         the length of a one-second TTL while --keys other keys expire
     python -m bench history        memory, lists and updates with a full undo budget, and without
@@ -30,6 +31,7 @@ from pathlib import Path
 from bench import (
     archive,
     availability,
+    bulk,
     etcd_api,
     expiring,
     history,
@@ -71,6 +73,7 @@ BENCHMARKS = (
     "transactions",
     "storage",
     "large",
+    "bulk",
     "expiring",
     "window",
     "history",
@@ -126,6 +129,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             results = await expiring.measure(expiring.window, directory, options.keys, rounds, _log)
         case "availability":
             results = availability.measure(directory, options.rows, rounds, options.clients, _log)
+        case "bulk":
+            results = await bulk.measure(directory, rounds, options.baseline, _log)
         case "storage":
             results = await storage.measure(directory, gib or 0.5, rounds, options.baseline, _log)
         case _:
@@ -215,7 +220,7 @@ def _parser() -> argparse.ArgumentParser:
         "--baseline",
         type=_baseline,
         metavar="DIR",
-        help="installed packages, for revisions, queues and storage",
+        help="installed packages, for revisions, queues, bulk and storage",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
     add("--clients", type=int, help="for availability: clients (default: depends on the row)")

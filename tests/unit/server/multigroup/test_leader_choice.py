@@ -1,0 +1,149 @@
+"""Leadership avoids a replica that has stored the log but has not applied it."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvorum_server.consensus.core import BEHIND_MS
+from kvorum_server.events import PeerDisconnected, Stopping, TransferRequested
+from tests.simulator.world.engine import SimulatedEngine
+from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, Trio, put
+
+SLOW = replace(CONFIG, apply_commands_max=1, preferred_leader_wait_ms=100)
+MISSED_ENTRIES = 150
+
+
+class OneEntryPerTurn(Machine):
+    """A node that gets no extra turns, so that it applies only one entry for each event."""
+
+    def turn(self, *events):
+        effects = super().turn(*events)
+        effects.again = False
+        return effects
+
+
+def write_later(cluster, leader):
+    """Write an entry that makes each replica behind until it has applied the earlier ones."""
+    cluster.tick(BEHIND_MS // SLOW.tick_ms + 1)
+    leader.propose(put(b"later"))
+    cluster.settle()
+
+
+def miss_entries(cluster, leader, absent):
+    """Let `absent` miss many entries. Return when it has stored them, but applied only a few."""
+    cluster.cut_off = {absent.identity}
+    for number in range(MISSED_ENTRIES):
+        leader.propose(put(b"%d" % number))
+        cluster.settle()
+    write_later(cluster, leader)
+    cluster.cut_off = set()
+    absent.now = leader.now
+    cluster.tick(3 * SLOW.heartbeat_ticks)
+    assert absent.replica.consensus.last == leader.replica.consensus.last
+    assert absent.replica.consensus.is_behind
+
+
+def with_one_behind(position=2):
+    """Return the cluster, its leader, its current follower and the follower at `position`."""
+    cluster = Trio(SLOW, make=OneEntryPerTurn)
+    leader, behind = cluster.machines[0], cluster.machines[position]
+    cluster.elect(leader)
+    miss_entries(cluster, leader, behind)
+    return cluster, leader, cluster.machines[3 - position], behind
+
+
+def has_led(machine):
+    return any(
+        change.group == GROUP and change.details.get("role") == "leader"
+        for change in machine.transitions
+    )
+
+
+def catch_up(cluster, machine):
+    for _ in range(MISSED_ENTRIES):
+        if not machine.replica.consensus.is_behind:
+            return
+        assert not machine.is_leader()
+        cluster.tick()
+    raise AssertionError("the replica did not catch up")
+
+
+@pytest.mark.parametrize("position", [1, 2])
+@pytest.mark.parametrize("cause", ["shutdown", "request", "full disk"])
+def test_handover_skips_the_follower_that_is_behind(cause, position):
+    cluster, leader, current, behind = with_one_behind(position)
+    if cause == "full disk":
+        leader.free_bytes = 0
+    else:
+        leader.turn(Stopping() if cause == "shutdown" else TransferRequested(GROUP, None))
+    cluster.tick(4)
+    assert current.is_leader()
+    assert not has_led(behind)
+
+
+def test_requested_transfer_starts_only_after_the_target_has_caught_up():
+    cluster, leader, _, behind = with_one_behind()
+    leader.turn(TransferRequested(GROUP, behind.identity))
+    assert leader.replica.consensus.transferee is None
+    catch_up(cluster, behind)
+    cluster.tick(2 * SLOW.heartbeat_ticks)
+    leader.turn(TransferRequested(GROUP, behind.identity))
+    cluster.tick(2)
+    assert behind.is_leader()
+
+
+def test_preferred_leader_takes_over_only_after_it_has_caught_up():
+    cluster = Trio(SLOW, make=OneEntryPerTurn, partitions=2)
+    cluster.tick(4 * SLOW.election_ticks_max)
+    (preferred,) = [machine for machine in cluster.machines if machine.is_leader()]
+    others = [machine for machine in cluster.machines if machine is not preferred]
+    preferred.turn(TransferRequested(GROUP, others[0].identity))
+    cluster.settle()
+    miss_entries(cluster, others[0], preferred)
+    preferred.transitions.clear()
+    catch_up(cluster, preferred)
+    assert not has_led(preferred)
+    cluster.tick(2 * SLOW.election_ticks_max)
+    assert preferred.is_leader()
+
+
+@pytest.mark.parametrize("position", [1, 2])
+def test_election_after_a_timeout_is_won_by_the_current_follower(position):
+    cluster, leader, current, behind = with_one_behind(position)
+    cluster.cut_off = {leader.identity}
+    cluster.tick(SLOW.election_ticks_max + 1)
+    assert current.is_leader()
+    assert not has_led(behind)
+
+
+def test_leader_that_is_behind_passes_on_its_log_and_hands_over():
+    cluster, leader, current, behind = with_one_behind()
+    cluster.cut_off = {current.identity}
+    leader.propose(put(b"last"))
+    cluster.settle()
+    cluster.cut_off = {leader.identity}
+    for machine in (current, behind):
+        machine.turn(PeerDisconnected(leader.identity))
+    cluster.tick(3 * SLOW.heartbeat_ticks)
+    assert has_led(behind)
+    assert behind.replica.consensus.is_behind
+    assert current.is_leader()
+    assert current.value(b"last") == b"v"
+
+
+def test_followers_that_are_all_behind_still_elect_a_leader(monkeypatch):
+    cluster = Trio(SLOW, make=OneEntryPerTurn)
+    leader, *followers = cluster.machines
+    cluster.elect(leader)
+    # A follower applies nothing while its engine is overloaded.
+    monkeypatch.setattr(SimulatedEngine, "pressure", lambda engine: engine is not leader.engine)
+    cluster.tick()
+    leader.propose(put(b"first"))
+    write_later(cluster, leader)
+    cluster.tick(SLOW.heartbeat_ticks)
+    assert all(follower.replica.consensus.is_behind for follower in followers)
+    leader.turn(Stopping())
+    cluster.settle()
+    cluster.cut_off = {leader.identity}
+    cluster.tick(SLOW.election_ticks_max)
+    assert sum(map(has_led, followers)) == 1

@@ -1,0 +1,154 @@
+"""A leader admits commands by their work, so that a bulk load delays only its own client."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.events import Disconnected, Proposed, Received, TransferRequested
+from kvorum_server.replica.admission_queue import APPLY_WAIT_SECONDS, ENTRIES_MAX, WorkLimit
+from kvorum_server.state_machine import commands_in
+from kvorum_server.types import EntryKind, Envelope, HeartbeatResponse
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    GROUP,
+    alone,
+    encoded,
+    put,
+    trio,
+)
+
+ENTRY = 100
+SMALL = replace(CONFIG, entry_commands_max=ENTRY)
+OTHER_CLIENT = CLIENT + 1
+
+
+def txn(number, puts=19):
+    """Return a txn with the weight `puts` + 1."""
+    operations = [wire.Operation(put=wire.Put(key=b"%d/%d" % (number, key))) for key in range(puts)]
+    return wire.Submission(txn=wire.Txn(success=operations))
+
+
+def unapplied(machine):
+    """Return the commands in the log that are not applied."""
+    log = machine.replica.consensus.log
+    entries = log.entries(machine.replica.applied[0] + 1, log.last_index)
+    payloads = [entry.payload for entry in entries if entry.kind is EntryKind.COMMANDS]
+    return [command for payload in payloads for command in commands_in(payload)]
+
+
+@pytest.mark.parametrize("per_batch", [1, 7, 70])
+def test_bulk_load_enters_the_log_in_parts_and_in_order(per_batch):
+    machine = alone(SMALL)
+    ids = []
+    for first in range(0, 70, per_batch):
+        ids += machine.propose(*map(txn, range(first, first + per_batch)))
+    machine.turn()
+    assert len(unapplied(machine)) <= ENTRY // 20
+    assert machine.replica.requests.pending_commands == 70
+    machine.settle()
+    revisions = [machine.answers[request].txn.revision for request in ids]
+    assert revisions == list(range(revisions[0], revisions[0] + 70))
+
+
+def test_renewal_does_not_wait_for_the_bulk_load_of_its_own_connection():
+    machine = alone(SMALL)
+    (grant,) = machine.propose(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=10_000)))
+    machine.settle()
+    keep_alive = wire.LeaseKeepAlive(leases=[machine.answers[grant].lease_grant.lease])
+    bulk = machine.propose(*map(txn, range(70)))
+    (renewal,) = machine.propose(wire.Submission(lease_keep_alive=keep_alive), urgent=True)
+    machine.settle()
+    assert machine.answers[renewal].lease_keep_alive.ttl_ms == [10_000]
+    order = list(machine.answers)
+    assert order.index(renewal) < order.index(bulk[5])
+
+
+def test_put_of_another_connection_overtakes_a_bulk_load():
+    machine = alone(SMALL)
+    bulk = machine.propose(*map(txn, range(70)))
+    (single,) = machine.propose(put(b"k"), connection=OTHER_CLIENT)
+    machine.settle()
+    assert machine.answers[single].put.revision < machine.answers[bulk[15]].txn.revision
+
+
+def test_invalid_commands_of_a_waiting_batch_get_their_own_errors():
+    machine = alone(SMALL)
+    machine.propose(*map(txn, range(10)))
+    oversized = txn(0, puts=SMALL.transaction_operations_max + 1)
+    ids = machine.propose(*map(txn, range(10)), oversized, put(b""), *map(txn, range(10)))
+    malformed = machine.request(2)
+    machine.turn(Proposed(CLIENT, GROUP, malformed, b"\xff"))
+    miscounted = machine.request(2)
+    machine.turn(Proposed(CLIENT, GROUP, miscounted, encoded(put(b"k"))))
+    machine.settle()
+    failed = [request for request in ids if machine.answers[request].HasField("error")]
+    assert failed == list(ids[10:12])
+    assert {machine.error(request).code for request in malformed + miscounted} == {wire.MALFORMED}
+
+
+def test_waiting_commands_count_toward_pending_commands_max():
+    machine = alone(replace(SMALL, pending_commands_max=70))
+    machine.propose(*map(txn, range(70)))
+    (request,) = machine.propose(put(b"k"))
+    assert machine.error(request).code == wire.BUSY
+
+
+def test_waiting_commands_of_a_closed_connection_are_dropped():
+    machine = alone(SMALL)
+    machine.propose(*map(txn, range(70)))
+    machine.turn(Disconnected(CLIENT))
+    machine.settle()
+    assert machine.value(b"4/0") == b""
+    assert machine.value(b"5/0") is None
+    assert machine.replica.requests.pending_commands == 0
+
+
+def test_waiting_commands_are_redirected_when_the_leadership_is_lost():
+    leader, follower, _ = trio(SMALL).machines
+    ids = leader.propose(*map(txn, range(70)))
+    later = HeartbeatResponse(leader.replica.consensus.term + 1)
+    envelope = Envelope(GROUP, follower.replica.replica, leader.replica.replica, later)
+    leader.turn(Received(follower.identity, (envelope,)))
+    codes = [leader.error(request).code for request in ids]
+    assert codes == [wire.UNCERTAIN] * 5 + [wire.NOT_LEADER] * 65
+
+
+def test_waiting_commands_do_not_delay_a_transfer():
+    cluster = trio(SMALL)
+    leader, follower, _ = cluster.machines
+    ids = leader.propose(*map(txn, range(70)))
+    leader.turn(TransferRequested(GROUP, follower.identity))
+    cluster.settle()
+    assert follower.is_leader()
+    assert all(leader.answers[request].HasField("txn") for request in ids[:5])
+    assert {leader.error(request).code for request in ids[5:]} <= {wire.BUSY, wire.NOT_LEADER}
+
+
+def settled_limit(seconds_per_key, commit_seconds):
+    """Return the limit after a saturated leader has appended and applied it many times."""
+    limit = WorkLimit(1000)
+    for _ in range(50):
+        limit.measure(limit.work, appended_at=0.0, committed_at=commit_seconds, is_saturated=True)
+        limit.adjust(commit_seconds + limit.work * seconds_per_key)
+    return limit.work
+
+
+@pytest.mark.parametrize("commit_seconds", [0.001, 0.1, 1.0])
+@pytest.mark.parametrize("seconds_per_key", [40e-6, 500e-6])
+def test_limit_settles_at_the_target_wait_whatever_a_commit_takes(seconds_per_key, commit_seconds):
+    wait = settled_limit(seconds_per_key, commit_seconds) * seconds_per_key
+    assert wait == pytest.approx(APPLY_WAIT_SECONDS, rel=0.02)
+
+
+def test_limit_stays_in_its_range():
+    assert settled_limit(0.0, 0.001) == 1000 * ENTRIES_MAX
+    assert settled_limit(1.0, 0.001) == 250
+
+
+def test_limit_returns_to_one_entry_after_a_pause():
+    limit = WorkLimit(1000)
+    limit.measure(8000, appended_at=0.0, committed_at=0.001, is_saturated=False)
+    limit.adjust(60.0)
+    assert limit.work == 1000
