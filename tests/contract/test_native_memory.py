@@ -193,9 +193,7 @@ class Pair:
     def exchange(self) -> None:
         for _ in range(2):
             self.server.receive_data(self.client.data_to_send())
-            for event in self.server.events():
-                if isinstance(event, ngh2.DataReceived):
-                    self.server.acknowledge_received_data(len(event.data), event.stream_id)
+            self.server.events()
             self.client.receive_data(self.server.data_to_send(1 << 20))
             self.client.events()
 

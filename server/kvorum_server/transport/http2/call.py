@@ -7,7 +7,12 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
-from kvorum_server.transport.http2.engine import ENHANCE_YOUR_CALM, Engine, EngineError
+from kvorum_server.transport.http2.engine import (
+    ENHANCE_YOUR_CALM,
+    STREAM_WINDOW_BYTES,
+    Engine,
+    EngineError,
+)
 from kvorum_server.transport.http2.messages import (
     MESSAGE_BYTES_MAX,
     OK_TRAILERS,
@@ -121,8 +126,6 @@ class Call:
         self._buffer: bytearray | None = None
         self._held_bytes = 0
         """The memory that :meth:`account` has last reported."""
-        # Bytes received during a pause, for which the flow control window is not yet replenished.
-        self._unacknowledged_bytes = 0
         self._is_paused = False
         self._has_sent_headers = False
 
@@ -131,11 +134,9 @@ class Call:
     def receive(self, data: bytes, is_last: bool) -> None:
         """Process the payload of a DATA frame, and deliver the messages that it completes."""
         self.is_half_closed = is_last
-        size = len(data)
         if self._is_paused:
-            self._unacknowledged_bytes += size
-        elif size:
-            self._acknowledge(size)
+            # The engine enlarges all windows when the client acknowledges the initial SETTINGS.
+            self._set_window(0)
         is_surplus = self.has_request and self.kind != STREAMING
         if self.handler is None or is_surplus:
             return
@@ -150,22 +151,27 @@ class Call:
         self._deliver()
 
     def pause_reading(self) -> None:
-        """Stop delivering messages and replenishing the flow control window."""
+        """Stop delivering messages and replenishing the stream's flow control window. The client
+        may still use the rest of that window.
+        """
         self._is_paused = True
+        self._set_window(0)
 
     def resume_reading(self) -> None:
         self._is_paused = False
         self.received_at = self._context.now
-        if self._unacknowledged_bytes:
-            self._acknowledge(self._unacknowledged_bytes)
-            self._unacknowledged_bytes = 0
-            self._context.outbox.request_flush()
         self._deliver()
+        # A buffered message can pause the call again. More window would let the buffer grow.
+        if not self._is_paused:
+            self._set_window(STREAM_WINDOW_BYTES)
 
-    def _acknowledge(self, size: int) -> None:
+    def _set_window(self, size: int) -> None:
+        engine = self._context.engine
         try:
-            self._context.engine.acknowledge_received_data(size, self.stream_id)
-        except EngineError:  # the connection is closing
+            engine.set_local_window_size(size, stream_id=self.stream_id)
+            if engine.want_write:
+                self._context.outbox.request_flush()
+        except EngineError:  # the stream or the connection is closed
             return
 
     def _deliver(self) -> None:

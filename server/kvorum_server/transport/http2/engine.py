@@ -55,7 +55,10 @@ def start_engine(streams_max: int) -> Engine:
     engine = Engine(
         Role.SERVER,
         Configuration(
-            auto_window_update=False,
+            # With manual updates, ngh2 neither delivers nor acknowledges a DATA frame whose stream
+            # fails or closes before the frame is complete, so the connection's window would shrink
+            # permanently. `Call.pause_reading` applies backpressure with the stream's window.
+            auto_window_update=True,
             # At this limit, the engine closes the whole connection. The router enforces the lower
             # HEADER_BYTES_MAX, so that only the one call fails.
             max_inbound_header_list_size=2 * HEADER_BYTES_MAX,
