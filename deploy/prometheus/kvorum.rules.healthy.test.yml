@@ -23,6 +23,8 @@ tests:
       - {series: 'kvorum_group_term{job="kvorum", instance="n1", group="1"}', values: "1x60 2 3 4x60"}
       - {series: 'process_start_time_seconds{job="kvorum", instance="n1"}', values: "0x120"}
       - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "90e9-1e6x120"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="log"}', values: "90e9-1e6x120"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="state"}', values: "900e9-1e6x120"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.01"}', values: "0+59700x120"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.1"}', values: "0+59700x120"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.25"}', values: "0+60000x120"}

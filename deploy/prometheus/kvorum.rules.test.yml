@@ -180,6 +180,23 @@ tests:
           - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n1"}', value: 1}
       - {expr: *now, eval_time: 30m, exp_samples: []}
 
+  - name: a large state disk fills, while the small log disk has less free space
+    interval: 5m
+    input_series:
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "5e9x140"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="log"}', values: "5e9x140"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="state"}', values: "200e9-1e9x140"}
+      # Both directories of n2 are on one disk, which must cause only one alert.
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "0.5e9x140"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n2", directory="log"}', values: "0.5e9x140"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n2", directory="state"}', values: "0.5e9x140"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 10h54m
+        exp_samples:
+          - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n1"}', value: 1}
+          - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n2"}', value: 1}
+
   - name: one node approaches its storage quota, and another exceeds it
     interval: 1m
     input_series:

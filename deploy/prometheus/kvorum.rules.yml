@@ -46,16 +46,20 @@ groups:
         expr: >-
           max by (job, group, peer)
           (kvorum_replication_lag_entries and on (job, instance, peer) kvorum_peer_connected == 1)
+      # The log and the state may be on separate disks, each with its own trend. Nodes before release
+      # 0.7 report only one disk.
+      - record: job_instance_directory:kvorum_free_bytes:current
+        expr: kvorum_directory_free_bytes or ignoring (directory) kvorum_disk_free_bytes
       # Free space falls between compactions and then recovers. These two rules compare its peaks in
       # consecutive periods, which removes that sawtooth.
       - record: job_instance:kvorum_disk_free_bytes:loss2h
         expr: >-
-          max_over_time(kvorum_disk_free_bytes[2h] offset 2h)
-          - max_over_time(kvorum_disk_free_bytes[2h])
+          max_over_time(job_instance_directory:kvorum_free_bytes:current[2h] offset 2h)
+          - max_over_time(job_instance_directory:kvorum_free_bytes:current[2h])
       - record: job_instance:kvorum_disk_free_bytes:loss20m
         expr: >-
-          max_over_time(kvorum_disk_free_bytes[20m] offset 20m)
-          - max_over_time(kvorum_disk_free_bytes[20m])
+          max_over_time(job_instance_directory:kvorum_free_bytes:current[20m] offset 20m)
+          - max_over_time(job_instance_directory:kvorum_free_bytes:current[20m])
       # Keeps its last result while a node is down, because below feature level 5 only the node that
       # served a backup knows its time.
       - record: job_group:kvorum_group_backup_timestamp_seconds:max
@@ -214,18 +218,19 @@ groups:
         # day ahead, and a loss over one hour is projected two hours ahead. A single import or backup
         # does not count as a trend.
         expr: >-
-          kvorum_disk_free_bytes < 2 ^ 30
-          or min_over_time(kvorum_disk_free_bytes[2h])
+          min without (directory) (
+          job_instance_directory:kvorum_free_bytes:current < 2 ^ 30
+          or min_over_time(job_instance_directory:kvorum_free_bytes:current[2h])
           - 12 * (min_over_time(job_instance:kvorum_disk_free_bytes:loss2h[4h]) > 0) < 2 ^ 28
-          or min_over_time(kvorum_disk_free_bytes[20m])
-          - 6 * (min_over_time(job_instance:kvorum_disk_free_bytes:loss20m[40m]) > 0) < 2 ^ 28
+          or min_over_time(job_instance_directory:kvorum_free_bytes:current[20m])
+          - 6 * (min_over_time(job_instance:kvorum_disk_free_bytes:loss20m[40m]) > 0) < 2 ^ 28)
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day"
+          summary: "A disk of {{ $labels.instance }} is nearly full, or will be within a day"
           description: >-
-            Writes are rejected once the disk is full. Check the sizes of the log and the state.
-            Compact a long history, or enlarge the disk.
+            Writes are rejected once the disk of the log or of the state is full; see
+            kvorum_directory_free_bytes. Compact a long history, or enlarge the disk.
           manual: docs/operate/sizing.md#disk
       - alert: KvorumQuotaExceeded
         expr: kvorum_storage_quota_exceeded == 1

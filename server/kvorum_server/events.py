@@ -23,21 +23,25 @@ from kvorum_server.types import DiskRead, Envelope, GroupId, LogRead, NodeId, Re
 @dataclass(frozen=True, slots=True)
 class Ticked:
     free_bytes: int
-    """The disk space for new data: ``unused_bytes`` minus the reserve for compactions, or 0 if the
-    write-ahead log cannot preallocate its segments.
-    """
+    """The state's space for new data: ``unused_bytes`` minus the reserve for compactions."""
     engine_is_behind: bool = False
     """Whether the engine's flushes or compactions lag so far that writes are rejected."""
     volume_bytes: int = 0
-    """The total size of the file system that holds the data directory, or 0 if unknown."""
+    """The total size of the file system that holds the state, or 0 if unknown."""
     retained_bytes: int = 0
     """The total size of the retained segments."""
     sync_ticks: int = 0
     """The duration of the log's last sync, or of the running one if that is longer."""
     unused_bytes: int = 0
-    """The free space of the file system."""
+    """The free space of the file system that holds the state."""
     flush_is_blocked: bool = False
     """Whether a flush of the engine is waiting for disk space."""
+    log_free_bytes: int | None = None
+    """The free space of the file system that holds the log, or None if unknown."""
+    log_volume_bytes: int = 0
+    """The total size of that file system, or 0 if unknown."""
+    log_has_reserve: bool = True
+    """Whether the log can preallocate its segments. If not, its disk counts as full."""
 
 
 @dataclass(slots=True)

@@ -298,10 +298,14 @@ def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]
         )
         yield Problem(severity, f"{node.name}: {alarm}", "")
     if node.disk_free_bytes < FREE_BYTES_MIN:
-        free = f"{node.disk_free_bytes / (1 << 20):,.0f} MiB"
+        free = f"{node.disk_free_bytes / (1 << 20):,.0f} MiB of disk space left"
+        if node.log_free_bytes >= FREE_BYTES_MIN:
+            free += " for state/"
+        elif node.state_free_bytes >= FREE_BYTES_MIN:
+            free += " for log/"
         yield Problem(
             "warning",
-            f"{node.name} has {free} of disk space left; it rejects writes when space runs out",
+            f"{node.name} has {free}; it rejects writes when space runs out",
             "free disk space, or give it a larger disk",
         )
     if node.loop_lag_ms > LOOP_LAG_MS_MAX:

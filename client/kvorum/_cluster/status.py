@@ -134,6 +134,8 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         members=tuple(map(_peer, message.members)),
         disk_bytes=message.disk_bytes,
         disk_free_bytes=message.disk_free_bytes,
+        log_free_bytes=message.log_free_bytes,
+        state_free_bytes=message.state_free_bytes,
         resident_bytes=message.resident_bytes,
         uptime_seconds=message.uptime_seconds,
         loop_lag_ms=message.loop_lag_ms,

@@ -257,6 +257,7 @@ class NodeStatus:
     members: tuple[PeerStatus, ...]
     disk_bytes: int
     disk_free_bytes: int
+    """The free space on the disk of the log or of the state, whichever has less."""
     resident_bytes: int
     uptime_seconds: float
     loop_lag_ms: float
@@ -340,6 +341,10 @@ class NodeStatus:
     """The `--interval` of the archive that `archive_lag_seconds` describes."""
     archives: tuple[ArchiveStatus, ...] = ()
     """The state of each archive; empty before release 0.6."""
+    log_free_bytes: int = 0
+    """The free space on the disk of the write-ahead log; 0 before release 0.7."""
+    state_free_bytes: int = 0
+    """The free space on the disk of the state; 0 before release 0.7."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.

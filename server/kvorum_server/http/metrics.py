@@ -140,6 +140,22 @@ def _timing_metrics(instruments: Instruments, status: StatusResponse) -> Iterato
     )
 
 
+def _free_space(status: StatusResponse) -> Iterator[Metric]:
+    yield _gauge(
+        "kvorum_disk_free_bytes",
+        "Free space on the disk of the log or of the state, whichever has less.",
+        status.disk_free_bytes,
+    )
+    by_directory = GaugeMetricFamily(
+        "kvorum_directory_free_bytes",
+        "Free space on the disk of each part of the data directory.",
+        labels=("directory",),
+    )
+    by_directory.add_metric(("log",), status.log_free_bytes)
+    by_directory.add_metric(("state",), status.state_free_bytes)
+    yield by_directory
+
+
 def _storage_quota(status: StatusResponse) -> Iterator[Metric]:
     yield _gauge(
         "kvorum_storage_quota_bytes", "The storage quota; 0 = no quota.", status.storage_quota_bytes
@@ -179,7 +195,7 @@ def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[M
         "kvorum_state_bytes", "Size of the state on disk, including history.", status.state_bytes
     )
     yield from _storage_quota(status)
-    yield _gauge("kvorum_disk_free_bytes", "Free space on the data volume.", status.disk_free_bytes)
+    yield from _free_space(status)
     yield _gauge(
         "kvorum_write_pressure",
         "Backlog of unflushed rows, from 0 to 1. Writes are rejected at 1.",

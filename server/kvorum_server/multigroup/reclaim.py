@@ -171,10 +171,13 @@ class Reclaims:
     def _discard_stranded(self) -> Iterator[None]:
         """Discard the state of the replicas that stay stranded, if that can free enough space."""
         stranded = yield from self._find_stranded()
+        tick, resume_bytes = self._tick, self._space.status.resume_bytes
         # Assume the best case, in which all of the engine's files are freed.
-        free_bytes = self._tick.unused_bytes + self._engine.stats().disk_bytes
-        if free_bytes < self._space.status.resume_bytes:
+        if tick.unused_bytes + self._engine.stats().disk_bytes < resume_bytes:
             return
+        log_is_short = tick.log_free_bytes is not None and tick.log_free_bytes < resume_bytes
+        if log_is_short and tick.free_bytes >= resume_bytes:
+            return  # only the log lacks space, so it is on a separate disk
         self._stranded += stranded
         deadline = self._now + CATCH_UP_MS
         # Wait until `tick` has dropped the rows.

@@ -94,9 +94,14 @@ class DiskSpace:
         return self.status.quota_rejection is not None
 
     def measure(self, now: int, tick: Ticked) -> SpaceStatus:
-        free_bytes = tick.free_bytes
+        # The log and the state may be on separate disks, and a write needs space on both.
+        free_bytes, directory = tick.free_bytes, "state/"
+        log_free_bytes = tick.log_free_bytes if tick.log_has_reserve else 0
+        if log_free_bytes is not None and log_free_bytes < free_bytes:
+            free_bytes, directory = log_free_bytes, "log/"
+        volume_bytes = min(tick.volume_bytes, tick.log_volume_bytes or tick.volume_bytes)
         reserve = self._config.disk_reserve_bytes
-        resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
+        resume = resume_bytes(reserve, volume_bytes) if volume_bytes else 2 * reserve
         # The space above `resume` is spare. The segments that are retained for lagging followers
         # have already lowered `free_bytes`, so this limit gives them half of the space that would
         # be spare without them.
@@ -109,26 +114,28 @@ class DiskSpace:
             quota_rejection=self._check_quota(now),
             retains_too_much=tick.retained_bytes > retention_bytes,
             engine_is_behind=tick.engine_is_behind,
+            directory=directory,
         )
         if now >= self._next_share_at:
             self._next_share_at = now + SHARE_MS
-            self._share_undo_budget(now, self._undo_budget(now, tick.volume_bytes))
+            self._share_undo_budget(now, self._undo_budget(now, tick))
         return self.status
 
-    def _undo_budget(self, now: int, volume_bytes: int) -> int:
+    def _undo_budget(self, now: int, tick: Ticked) -> int:
+        """Return the budget. It depends only on the state's disk, which stores the history."""
         readings = self._spare_readings
         if not readings:
             # A shortage at startup may have just begun, so assume that the whole budget fitted. The
             # budget is at most half of the spare space, hence the factor 2.
             readings.append((now, 2 * self._config.undo_bytes_max))
-        readings.append((now, self.status.free_bytes - self.status.resume_bytes))
+        readings.append((now, tick.free_bytes - self.status.resume_bytes))
         while readings[0][0] < now - SHORTAGE_MS:
             readings.popleft()
         # Use the best recent reading, so that a brief shortage discards no history.
         spare_bytes = max(spare for _, spare in readings)
         limits = [self._config.undo_bytes_max, spare_bytes // 2]
-        if volume_bytes:
-            limits.append(volume_bytes * UNDO_VOLUME_PERCENT // 100)
+        if tick.volume_bytes:
+            limits.append(tick.volume_bytes * UNDO_VOLUME_PERCENT // 100)
         if quota := self._config.storage_quota_bytes:
             limits.append(quota * UNDO_QUOTA_PERCENT // 100)
             limits.append(quota * UNDO_END_PERCENT // 100 - self.engine.data_size().file_bytes)

@@ -69,8 +69,14 @@ from kvorum_server.node.state_opening import open_directory, record_corruption
 from kvorum_server.node.status import backup_header, node_status
 from kvorum_server.node.worker import Readers, Worker
 from kvorum_server.peers.peer_connections import PeerConnections
-from kvorum_server.storage.data_directory import DirectoryMonitor, OpenLog, must_join
+from kvorum_server.storage.data_directory import (
+    STATE_DIRECTORY,
+    DirectoryMonitor,
+    OpenLog,
+    must_join,
+)
 from kvorum_server.storage.errors import StorageError
+from kvorum_server.storage.filedisk import FileVolume
 from kvorum_server.storage.record import checksum_warning
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.transport.call_guard import AuditWriter, CallGuard
@@ -146,6 +152,7 @@ class Node:
                 manager=manager,
                 engine=engine,
                 disk=opened.disk,
+                state_volume=self._state_volume,
                 wal=opened.log,
                 member=member,
                 driver=self,
@@ -197,10 +204,14 @@ class Node:
             found=self._log_state_damage,
         )
         resources.callback(opened.close)
+        # The engine's threads measure the volume, so it must be closed after the engine.
+        volumes = resources.enter_context(contextlib.ExitStack())
         resources.callback(self._close_engine, engine)
-        engine.guard_writes(opened.disk.free_bytes)
+        self._state_volume = FileVolume(self.config.data / STATE_DIRECTORY)
+        volumes.callback(self._state_volume.close)
+        engine.guard_writes(self._state_volume.free_bytes)
         self._flush_if_it_fits = engine.flush_if_it_fits
-        self._rewrite_files = partial(engine.compact, opened.disk.free_bytes)
+        self._rewrite_files = partial(engine.compact, self._state_volume.free_bytes)
         self._directory_monitor = DirectoryMonitor(self.config.data)
         if opened.damage is not None:
             self._log.error(

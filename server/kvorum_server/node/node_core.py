@@ -42,7 +42,7 @@ from kvorum_server.node.startup_checks import address_warning
 from kvorum_server.node.tick_clock import TickClock
 from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.placement.bootstrap import ignored_settings
-from kvorum_server.storage.disk import Disk
+from kvorum_server.storage.disk import Disk, Volume
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import DiskRead, OperatorLog
@@ -122,7 +122,8 @@ class Driver(Protocol):
 
 class NodeCore:
     """Connects a node's replicas to its open log and engine, and to its peers and clients. `now` is
-    always monotonic time in seconds.
+    always monotonic time in seconds. `disk` holds the log, and also the engine's files unless
+    `state_volume` is given.
     """
 
     def __init__(
@@ -137,6 +138,7 @@ class NodeCore:
         driver: Driver,
         log: OperatorLog,
         backups: BackupTimes | None = None,
+        state_volume: Volume | None = None,
     ) -> None:
         self.config = config
         self.manager = manager
@@ -149,7 +151,8 @@ class NodeCore:
         self._wall_us = 0
         """The Unix time of the last turn."""
         self._had_plaintext_alarm = False
-        self._disk = disk
+        self._log_volume: Volume = disk
+        self._state_volume: Volume = disk if state_volume is None else state_volume
         self._driver = driver
         self._log = log
         self._inbox: list[Event] = []
@@ -163,10 +166,11 @@ class NodeCore:
         """The member that was last reported as using this node's address."""
         self._was_over_quota = False
         self._sent_log_end = Position(0, 0)
-        self.free_bytes = 0
+        self.log_free_bytes = self.state_free_bytes = 0
         """Free disk space at the last check."""
-        self._usable_bytes = self._volume_bytes = 0
-        """The free space that the engine's compactions do not need, and the size of the volume."""
+        self._log_volume_bytes = self._state_volume_bytes = 0
+        self._usable_bytes = 0
+        """The part of ``state_free_bytes`` that the engine's compactions do not need."""
         self._flush: int | None = None
         """The id of the engine flush that is waiting for disk space."""
         self._reclaims: dict[int, Callable[[str], None]] = {}
@@ -218,6 +222,11 @@ class NodeCore:
     def stop(self) -> None:
         """Transfer all leaderships, and stop accepting requests."""
         self.post(Stopping())
+
+    @property
+    def free_bytes(self) -> int:
+        """The free space of the log's or the state's disk, whichever has less."""
+        return min(self.log_free_bytes, self.state_free_bytes)
 
     def hello(self) -> ServerHello:
         return self._hello.hello
@@ -311,7 +320,7 @@ class NodeCore:
 
     def _flush_if_it_fits(self) -> None:
         number = self._flush
-        if number is not None and self.engine.can_flush(self._disk.free_bytes()):
+        if number is not None and self.engine.can_flush(self._state_volume.free_bytes()):
             self._flush = None
             self._driver.flush(partial(self._flushed, number))
 
@@ -364,14 +373,16 @@ class NodeCore:
         self._run_periodic_checks(now)
         if counts:
             tick = Ticked(
-                # A log that cannot preallocate its segments counts as a full disk.
-                free_bytes=self._usable_bytes if self.log_writer.has_reserve else 0,
+                free_bytes=self._usable_bytes,
                 engine_is_behind=self.sessions.engine_is_behind,
-                volume_bytes=self._volume_bytes,
+                volume_bytes=self._state_volume_bytes,
                 retained_bytes=self.wal.retained.size_bytes,
                 sync_ticks=self.log_writer.sync_ticks,
-                unused_bytes=self.free_bytes,
+                unused_bytes=self.state_free_bytes,
                 flush_is_blocked=self._flush is not None,
+                log_free_bytes=self.log_free_bytes,
+                log_volume_bytes=self._log_volume_bytes,
+                log_has_reserve=self.log_writer.has_reserve,
             )
             self.post(tick)
         else:
@@ -438,11 +449,13 @@ class NodeCore:
         self._was_over_quota = space.is_over_quota
 
     def _check_disk(self) -> None:
-        is_short = self._usable_bytes < SHORTAGE_BYTES
+        is_short = min(self._usable_bytes, self.log_free_bytes) < SHORTAGE_BYTES
         if self._is_due(SHORTAGE_TICKS if is_short else SECOND_TICKS):
-            self.free_bytes = self._disk.free_bytes()
-            self._volume_bytes = self._disk.total_bytes()
-            self._usable_bytes = self.engine.usable_bytes(self.free_bytes)
+            self.log_free_bytes = self._log_volume.free_bytes()
+            self._log_volume_bytes = self._log_volume.total_bytes()
+            self.state_free_bytes = self._state_volume.free_bytes()
+            self._state_volume_bytes = self._state_volume.total_bytes()
+            self._usable_bytes = self.engine.usable_bytes(self.state_free_bytes)
 
     def _check_addresses(self) -> None:
         """Report this node's new address to the catalog, and connect to members that have moved."""

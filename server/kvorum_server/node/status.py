@@ -68,6 +68,8 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
         members=member_statuses(node),
         disk_bytes=core.wal.disk_bytes + engine.disk_bytes,
         disk_free_bytes=core.free_bytes,
+        log_free_bytes=core.log_free_bytes,
+        state_free_bytes=core.state_free_bytes,
         resident_bytes=resident_bytes(),
         uptime_seconds=node.uptime_seconds,
         loop_lag_ms=core.tick_clock.worst_lag_seconds * 1000,
@@ -234,7 +236,8 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     """Return the node's alarms. `joins` means that the node is set to join a running cluster."""
     found = []
     if manager.disk_full:
-        found.append("disk full: writes are refused until space is free")
+        directory = manager.space.status.directory
+        found.append(f"disk full: writes are refused until space is free for {directory}")
     if manager.fitness.is_hung:
         found.append(HUNG_DISK)
     elif manager.fitness.cannot_vote(None):  # None means this node

@@ -187,7 +187,8 @@ class ReplicaBase:
             "add disk space"
         )
         if self.disk_full:
-            return f"the disk of the leader has {free_bytes:,} bytes for new data; {needed}"
+            space = f"{free_bytes:,} bytes for new data in {self.disk_space.directory}"
+            return f"the disk of the leader has {space}; {needed}"
         status = self.consensus.status()
         full = len(status.full_replicas)
         count = len(status.configuration.members)

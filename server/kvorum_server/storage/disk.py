@@ -49,7 +49,19 @@ class LogDirectory(Protocol):
     def names(self) -> list[str]: ...
 
 
-class Disk(Protocol):
+class Volume(Protocol):
+    """The space of the file system that holds a directory."""
+
+    def free_bytes(self) -> int:
+        """Return the number of bytes available for new files in this directory."""
+        ...
+
+    def total_bytes(self) -> int:
+        """Return the size in bytes of the file system that holds this directory."""
+        ...
+
+
+class Disk(Volume, Protocol):
     """The directory of the write-ahead log. It has no subdirectories."""
 
     def create(self, name: str, size: int) -> DiskFile:
@@ -78,12 +90,4 @@ class Disk(Protocol):
 
     def sync_directory(self) -> None:
         """Make earlier creations, renames and removals of files durable."""
-        ...
-
-    def free_bytes(self) -> int:
-        """Return the number of bytes available for new files in this directory."""
-        ...
-
-    def total_bytes(self) -> int:
-        """Return the size in bytes of the file system that holds this directory."""
         ...

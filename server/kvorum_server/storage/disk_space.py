@@ -23,7 +23,7 @@ class SpaceStatus(NamedTuple):
     ``resume_bytes``.
     """
     free_bytes: int = 0
-    """The space for new data (see ``Ticked.free_bytes`` in ``events.py``)."""
+    """The space for new data on the disk of ``directory``."""
     resume_bytes: int = 0
     quota_rejection: str | None = None
     """The error message for writes that add data, or None while the quota permits them."""
@@ -31,6 +31,8 @@ class SpaceStatus(NamedTuple):
     """Whether the log segments that are kept for lagging followers use too much space."""
     engine_is_behind: bool = False
     """Whether the engine has too many rows that await a flush or a compaction."""
+    directory: str = "state/"
+    """The part of the data directory whose disk has less space for new data."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,7 +60,8 @@ class DiskTooFull(StorageError):
 
     def __init__(self, directory: str, free_bytes: int) -> None:
         super().__init__(
-            f"cannot start in {directory}: its disk has {free_bytes} free bytes; free some space"
+            f"cannot start in {directory}: its disk has {free_bytes} free bytes; free some space, "
+            "or raise the file system's quota if there is one"
         )
 
 

@@ -74,7 +74,35 @@ class LocalFile:
             self._descriptor = -1
 
 
-class FileDisk:
+class FileVolume:
+    """A ``Volume`` for the directory `path`, which is created if necessary and stays open until
+    ``close``. Raises DirectoryUnusable.
+    """
+
+    __slots__ = ("_directory", "path")
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        try:
+            make_durably(path)
+            self._directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        except OSError as error:
+            raise DirectoryUnusable(str(path), error.strerror or str(error)) from error
+
+    def free_bytes(self) -> int:
+        """Return the space on this file system that an unprivileged process can still use."""
+        stats = os.fstatvfs(self._directory)
+        return stats.f_bavail * stats.f_frsize
+
+    def total_bytes(self) -> int:
+        stats = os.fstatvfs(self._directory)
+        return stats.f_blocks * stats.f_frsize
+
+    def close(self) -> None:
+        os.close(self._directory)
+
+
+class FileDisk(FileVolume):
     """The write-ahead log's directory, which is created if necessary and locked until ``close``.
 
     An exclusive ``flock`` on the file ``LOCK`` keeps a second process from overwriting the log. The
@@ -84,15 +112,10 @@ class FileDisk:
     cannot be created, read or written.
     """
 
-    __slots__ = ("_directory", "_lock", "path")
+    __slots__ = ("_lock",)
 
     def __init__(self, path: Path) -> None:
-        self.path = path
-        try:
-            make_durably(path)
-            self._directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        except OSError as error:
-            raise DirectoryUnusable(str(path), error.strerror or str(error)) from error
+        super().__init__(path)
         try:
             self._lock = os.open(path / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
@@ -145,18 +168,9 @@ class FileDisk:
     def sync_directory(self) -> None:
         full_sync(self._directory)
 
-    def free_bytes(self) -> int:
-        """Return the space on this file system that an unprivileged process can still use."""
-        stats = os.fstatvfs(self._directory)
-        return stats.f_bavail * stats.f_frsize
-
-    def total_bytes(self) -> int:
-        stats = os.fstatvfs(self._directory)
-        return stats.f_blocks * stats.f_frsize
-
     def close(self) -> None:
         os.close(self._lock)
-        os.close(self._directory)
+        super().close()
 
     def _path_of(self, name: str) -> Path:
         assert "/" not in name, f"file name {name!r} must not contain a slash: a disk is flat"

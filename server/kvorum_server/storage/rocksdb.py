@@ -89,8 +89,8 @@ OPEN_FILES_MAX = 1024
 READAHEAD_BYTES = 256 * KIB
 """The size of a bulk scan's reads. A scan has one such buffer per level and level 0 file."""
 
-NO_SPACE = os.strerror(errno.ENOSPC)
-"""The operating system's message, which RocksDB includes when the disk is full."""
+NO_SPACE = re.compile(f"{os.strerror(errno.ENOSPC)}|{os.strerror(errno.EDQUOT)}")
+"""Matches RocksDB's error when the disk is full or a quota of the file system is used up."""
 
 SHUTTING_DOWN = "Shutdown in progress"
 """RocksDB's error for a flush after its background work has been cancelled."""
@@ -389,7 +389,7 @@ class RocksEngine:
         try:
             self._database.set_options(dict(changes))
         except Exception as error:  # on a full disk, only saving the options file fails
-            if NO_SPACE not in str(error):
+            if not NO_SPACE.search(str(error)):
                 raise _failure("change", self._directory, error) from error
 
     def can_flush(self, free_bytes: int) -> bool:
@@ -411,7 +411,7 @@ class RocksEngine:
                 # A cancelled compaction has already flushed the rows, and held rows that do not
                 # fit on the disk are still in the write-ahead log.
                 is_flushed = was_compacting and SHUTTING_DOWN in str(error)
-                is_replayable = self._space.is_holding and NO_SPACE in str(error)
+                is_replayable = self._space.is_holding and NO_SPACE.search(str(error))
                 if not (is_flushed or is_replayable):
                     raise _failure("close", self._directory, error) from error
 
@@ -570,7 +570,7 @@ def _open(path: Path, config: Config, read_only: bool, is_salvage: bool) -> Rdic
         reason = str(error).replace(str(path), "")  # the path could match the patterns below
         if IN_USE.search(reason):
             raise DirectoryInUse(str(path)) from error
-        if NO_SPACE in reason:
+        if NO_SPACE.search(reason):
             raise DiskTooFull(str(path), shutil.disk_usage(path).free) from error
         raise _failure("open", str(path), error) from error
     write_options = WriteOptions()

@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import os
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import aiohttp
 import pytest
 
-from kvorum import AsyncClient, Compacted
+from kvorum import AsyncClient, Compacted, DiskFull
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import KIB, MIB
 from tests.chaos.disks import Disk
@@ -28,11 +30,13 @@ KEPT = {f"kept/{number}": os.urandom(64 * KIB) for number in range(4)}
 
 @contextlib.asynccontextmanager
 async def small_disks(
-    directory: Path, count: int, level: int
+    directory: Path, count: int, level: int, part: str = "", size_mib: int = 200
 ) -> AsyncIterator[tuple[Cluster, list[Disk]]]:
+    """Mount a disk at each node's data directory, or at its subdirectory `part`."""
     need_mounts()
     cluster = Cluster(directory, count, options=[*OPTIONS, "--initial-level", str(level)])
-    disks = [Disk(node.data, f"{NAME_PREFIX}-{os.getpid()}", 200 * MIB) for node in cluster.nodes]
+    name = f"{NAME_PREFIX}-{os.getpid()}"
+    disks = [Disk(node.data / part, name, size_mib * MIB) for node in cluster.nodes]
     with contextlib.ExitStack() as cleanup:
         for disk in disks:
             disk.mount()
@@ -107,4 +111,54 @@ async def test_one_command_larger_than_free_space_survives_a_crash(
         cluster.nodes[0].kill()
         cluster.start()
         await compact_and_reclaim(kv)
+        await assert_recovered(cluster, kv)
+
+
+async def test_writes_fill_a_separate_state_disk_and_deletes_free_it(tmp_path: Path) -> None:
+    async with (
+        small_disks(tmp_path, 1, FEATURE_LEVEL, "state", 64) as (cluster, _),
+        cluster.client() as kv,
+    ):
+        await kv.put_many(KEPT)
+
+        async def fill() -> None:
+            for number in range(400):
+                await kv.put(f"old/{number}", os.urandom(256 * KIB), timeout=5)
+
+        with pytest.raises(DiskFull, match="bytes for new data in state/"):
+            await fill()
+        cluster.nodes[0].kill()
+        cluster.start()
+        assert await kv.count(prefix="old/") > 50
+        await kv.delete_range(prefix="old/")
+        await compact_and_reclaim(kv)
+        await assert_recovered(cluster, kv)
+
+
+@pytest.mark.parametrize(("part", "other"), [("state", "log"), ("log", "state")])
+async def test_full_separate_disk_is_reported_until_it_has_space(
+    tmp_path: Path, part: str, other: str
+) -> None:
+    async with (
+        small_disks(tmp_path, 1, FEATURE_LEVEL, part) as (cluster, (disk,)),
+        cluster.client() as kv,
+        aiohttp.ClientSession() as http,
+    ):
+        (node,) = cluster.nodes
+        await kv.put_many(KEPT)
+        disk.fill(7 * MIB)
+        await wait_for_alarm(cluster, node, is_full=True)
+        with pytest.raises(DiskFull, match=f"bytes for new data in {part}/"):
+            await kv.put("rejected", "value", timeout=2)
+        status = await kv.status(node.address)
+        assert status.alarms[0].endswith(f"until space is free for {part}/")
+        assert status.disk_free_bytes == getattr(status, f"{part}_free_bytes") < 8 * MIB
+        assert getattr(status, f"{other}_free_bytes") > 200 * MIB
+        async with http.get(f"http://{node.address}/metrics") as response:
+            free = dict(re.findall(r"(?m)^kvorum_(\w+_free_bytes\S*) (\S+)", await response.text()))
+        assert {name for name, size in free.items() if float(size) < 8 * MIB} == {
+            "disk_free_bytes",
+            f'directory_free_bytes{{directory="{part}"}}',
+        }
+        disk.free()
         await assert_recovered(cluster, kv)

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from kvorum import ClusterStatus, NodeStatus, Partition, ReplicaStatus
 from kvorum._cluster.problems import fault_tolerance_of, problems_of
 from tests.unit.client.status_setup import group, node
@@ -83,6 +85,19 @@ def test_several_problems_of_one_node_are_all_reported() -> None:
     assert "n3 has 5 MiB of disk space left" in text
     assert "n3 stalled for 700 ms" in text
     assert "n3 is 12,345 entries behind in partition 1" in text
+
+
+@pytest.mark.parametrize(
+    ("log", "state", "ending"),
+    [(5, 9000, " for log/;"), (9000, 5, " for state/;"), (5, 5, ";"), (0, 0, ";")],
+    ids=["log", "state", "one disk", "old node"],
+)
+def test_low_disk_space_names_the_directory_of_a_separate_disk(
+    log: int, state: int, ending: str
+) -> None:
+    low = node(3, disk_free_bytes=5 << 20, log_free_bytes=log << 20, state_free_bytes=state << 20)
+    (found,) = messages_of(node(1), node(2), low)
+    assert f"n3 has 5 MiB of disk space left{ending}" in found
 
 
 def test_disconnected_peers_are_reported() -> None:

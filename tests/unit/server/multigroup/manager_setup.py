@@ -94,6 +94,7 @@ class Machine:
         self.engine = SimulatedEngine(Random(1))
         self.now = 1000
         self.free_bytes = self.volume_bytes = self.unused_bytes = PLENTY_BYTES
+        self.log_free_bytes = self.log_volume_bytes = PLENTY_BYTES
         self.last_request = 0
         self.turns = 0
         self.served: list[Served] = []
@@ -218,7 +219,12 @@ class Machine:
                 self.must_rewrite = False
                 self.turn(Rewritten(is_complete=True))
             tick = Ticked(
-                self.free_bytes, False, self.volume_bytes, retained_bytes, 0, self.unused_bytes
+                self.free_bytes,
+                volume_bytes=self.volume_bytes,
+                retained_bytes=retained_bytes,
+                unused_bytes=self.unused_bytes,
+                log_free_bytes=self.log_free_bytes,
+                log_volume_bytes=self.log_volume_bytes,
             )
             if self.turn(tick).again:
                 self.turn()

@@ -163,7 +163,7 @@ def test_disk_full_alarms_are_raised_and_cleared() -> None:
         "group 1 refuses writes: too few of its nodes have free disk space for a quorum"
     ]
     (alarm,) = alarms(followers[0].manager, joins=False)
-    assert alarm == "disk full: writes are refused until space is free"
+    assert alarm == "disk full: writes are refused until space is free for state/"
     for follower in followers:
         follower.free_bytes = PLENTY_BYTES
     cluster.tick(4)
@@ -218,6 +218,19 @@ def test_full_node_does_not_catch_up_until_space_is_free(retention: int) -> None
     behind.free_bytes = PLENTY_BYTES
     cluster.tick(RESERVED.snapshot_timeout_ticks + 20)
     assert behind.value(b"29") == b"v"
+
+
+def test_small_log_disk_stops_and_resumes_writes_beside_a_large_state_disk() -> None:
+    machine = alone(RESERVED)
+    machine.log_free_bytes, machine.log_volume_bytes = 999, 2000
+    machine.tick()
+    (request,) = machine.propose(put(b"k"))
+    assert (
+        "999 bytes for new data in log/; writes resume when 1,125" in machine.error(request).message
+    )
+    machine.log_free_bytes = 1125
+    machine.tick()
+    assert not machine.manager.disk_full
 
 
 def test_small_volume_accepts_writes_again_below_twice_the_reserve() -> None:

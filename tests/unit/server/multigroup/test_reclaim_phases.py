@@ -142,7 +142,9 @@ def test_follower_that_was_paused_while_its_leader_failed_keeps_its_state(ticks:
     assert not follower.replica.consensus.rebuilding
 
 
-@pytest.mark.parametrize("case", ["stranded", "up to date", "no leader", "frees too little"])
+@pytest.mark.parametrize(
+    "case", ["stranded", "up to date", "no leader", "frees too little", "log disk"]
+)
 def test_only_a_stranded_follower_discards_its_state(case: str) -> None:
     cluster = trio(RESERVED)
     leader, full, _ = cluster.machines
@@ -154,10 +156,13 @@ def test_only_a_stranded_follower_discards_its_state(case: str) -> None:
         cluster.cut_off = {one.identity for one in cluster.machines if one is not full}
     if case == "frees too little":
         full.unused_bytes = 0
+    if case == "log disk":
+        full.free_bytes, full.log_free_bytes = PLENTY_BYTES, 0
     reclaim(cluster)
     emptied = [one for one in cluster.machines if one.replica.space not in one.engine.spaces()]
     assert emptied == ([full] if case == "stranded" else [])
-    full.free_bytes, cluster.cut_off = PLENTY_BYTES, set()
+    full.free_bytes = full.log_free_bytes = PLENTY_BYTES
+    cluster.cut_off = set()
     cluster.tick(100)
     assert full.value(b"k") == leader.value(b"k")
 

@@ -31,6 +31,14 @@ def test_history_shrinks_with_the_disk(disk):
     assert write(machine, [b"a"]) == 10
 
 
+def test_history_does_not_shrink_with_a_separate_log_disk():
+    machine = alone(SHORT)
+    retained = write(machine, [b"a"] * 30)
+    machine.log_free_bytes, machine.log_volume_bytes = CONFIG.disk_reserve_bytes + 1, 460_000
+    machine.tick(SHORTAGE_MS // SHORT.tick_ms)
+    assert write(machine, [b"a"]) == retained + 1
+
+
 def test_brief_shortage_of_space_keeps_the_history():
     machine = alone(SHORT)
     retained = write(machine, [b"a"] * 30)
