@@ -5,39 +5,45 @@ from dataclasses import replace
 import pytest
 
 from kvorum_server.consensus.core import BEHIND_MS
-from kvorum_server.events import PeerDisconnected, Stopping, TransferRequested
-from tests.simulator.world.engine import SimulatedEngine
+from kvorum_server.events import PeerDisconnected, Stopping, Ticked, TransferRequested
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, Trio, put
 
 SLOW = replace(CONFIG, apply_commands_max=1, preferred_leader_wait_ms=100)
 MISSED_ENTRIES = 150
+KEY = b"a"
+"""A key of ``GROUP``, also with two partitions."""
 
 
-class OneEntryPerTurn(Machine):
-    """A node that gets no extra turns, so that it applies only one entry for each event."""
+class SlowMachine(Machine):
+    is_slow = False
+    """Whether the node gets no extra turns, so that it applies only one entry for each event."""
+    is_overloaded = False
+    """Whether the engine has too many unflushed rows, so that a follower applies nothing."""
 
     def turn(self, *events):
+        if self.is_overloaded and events and isinstance(events[0], Ticked):
+            events = [replace(events[0], engine_is_behind=True)]
         effects = super().turn(*events)
-        effects.again = False
+        effects.again &= not self.is_slow
         return effects
 
 
 def write_later(cluster, leader):
     """Write an entry that makes each replica behind until it has applied the earlier ones."""
     cluster.tick(BEHIND_MS // SLOW.tick_ms + 1)
-    leader.propose(put(b"later"))
+    leader.propose(put(KEY))
     cluster.settle()
 
 
 def miss_entries(cluster, leader, absent):
     """Let `absent` miss many entries. Return when it has stored them, but applied only a few."""
     cluster.cut_off = {absent.identity}
-    for number in range(MISSED_ENTRIES):
-        leader.propose(put(b"%d" % number))
+    for _ in range(MISSED_ENTRIES):
+        leader.propose(put(KEY))
         cluster.settle()
     write_later(cluster, leader)
     cluster.cut_off = set()
-    absent.now = leader.now
+    absent.now, absent.is_slow = leader.now, True
     cluster.tick(3 * SLOW.heartbeat_ticks)
     assert absent.replica.consensus.last == leader.replica.consensus.last
     assert absent.replica.consensus.is_behind
@@ -45,7 +51,7 @@ def miss_entries(cluster, leader, absent):
 
 def with_one_behind(position=2):
     """Return the cluster, its leader, its current follower and the follower at `position`."""
-    cluster = Trio(SLOW, make=OneEntryPerTurn)
+    cluster = Trio(SLOW, make=SlowMachine)
     leader, behind = cluster.machines[0], cluster.machines[position]
     cluster.elect(leader)
     miss_entries(cluster, leader, behind)
@@ -93,7 +99,7 @@ def test_requested_transfer_starts_only_after_the_target_has_caught_up():
 
 
 def test_preferred_leader_takes_over_only_after_it_has_caught_up():
-    cluster = Trio(SLOW, make=OneEntryPerTurn, partitions=2)
+    cluster = Trio(SLOW, make=SlowMachine, partitions=2)
     cluster.tick(4 * SLOW.election_ticks_max)
     (preferred,) = [machine for machine in cluster.machines if machine.is_leader()]
     others = [machine for machine in cluster.machines if machine is not preferred]
@@ -131,12 +137,12 @@ def test_leader_that_is_behind_passes_on_its_log_and_hands_over():
     assert current.value(b"last") == b"v"
 
 
-def test_followers_that_are_all_behind_still_elect_a_leader(monkeypatch):
-    cluster = Trio(SLOW, make=OneEntryPerTurn)
+def test_followers_that_are_all_behind_still_elect_a_leader():
+    cluster = Trio(SLOW, make=SlowMachine)
     leader, *followers = cluster.machines
     cluster.elect(leader)
-    # A follower applies nothing while its engine is overloaded.
-    monkeypatch.setattr(SimulatedEngine, "pressure", lambda engine: engine is not leader.engine)
+    for follower in followers:
+        follower.is_overloaded = True
     cluster.tick()
     leader.propose(put(b"first"))
     write_later(cluster, leader)
