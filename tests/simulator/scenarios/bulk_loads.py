@@ -1,6 +1,7 @@
 """The bulk loads of ``holding.py``. A writer may have to wait, but none of its calls may fail."""
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
@@ -16,6 +17,11 @@ TRANSACTION_TIMEOUT = 50.0
 
 SHORT_TTL, LONG_TTL = 15.0, 3600.0
 """The TTLs of keys that expire during a run, and of keys that outlast it."""
+
+ATOMIC_PARTS = 4
+"""The ranges into which an atomic delete is split, because it is limited to a hundred times
+``range_keys_max``.
+"""
 
 KINDS = ("txns", "puts", "range deletes", "transactions")
 
@@ -61,7 +67,8 @@ class BulkLoad:
         await asyncio.gather(*(work() for _ in range(self.concurrency)))
 
     def _prefix(self, batch: int, shift: int = 0) -> str:
-        return f"{self.prefixes[(batch + shift) % len(self.prefixes)]}{batch}/"
+        prefix = self.prefixes[(batch + shift) % len(self.prefixes)]
+        return f"{prefix}{batch % ATOMIC_PARTS}/{batch}/"
 
     def _keys(self, batch: int) -> list[str]:
         return [f"{self._prefix(batch)}{number}" for number in range(self.batch_keys)]
@@ -87,7 +94,7 @@ class BulkLoad:
 
     async def _delete_all(self, kv: AsyncClient, *, is_atomic: bool) -> None:
         if is_atomic:
-            for prefix in self.prefixes:
-                await kv.delete_range(prefix=prefix, atomic=True)
+            for prefix, part in itertools.product(self.prefixes, range(ATOMIC_PARTS)):
+                await kv.delete_range(prefix=f"{prefix}{part}/", atomic=True)
         else:
             await self._for_each_batch(kv, self._delete)
