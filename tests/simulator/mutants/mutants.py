@@ -15,8 +15,8 @@ from dataclasses import dataclass
 import pytest
 
 from tests.simulator import profiles
-from tests.simulator.mutants import consensus as agreement
 from tests.simulator.mutants import (
+    backlog,
     fitness,
     follower_reads,
     gateway,
@@ -31,6 +31,7 @@ from tests.simulator.mutants import (
     transactions,
     watches,
 )
+from tests.simulator.mutants import consensus as agreement
 from tests.simulator.mutants.planted import HINTS, Planted, seeds_from
 from tests.simulator.profiles import Profile, together
 from tests.simulator.scenarios.registry import run_scenario
@@ -383,6 +384,9 @@ MUTANTS = (
         profiles.continental_network,
         scenario="readers under load",
     ),
+    # Backlogs
+    Mutant(backlog.lead_before_applying, "kvorum 0.6.0", profiles.no_faults, "locks under load"),
+    Mutant(backlog.admit_by_command_count, "kvorum 0.6.0", profiles.no_faults, "locks under load"),
     # Disk space
     Mutant(space.discard_needed_replica, "docs/operate/disk-space.md", profiles.scarce_space),
     Mutant(space.keep_stranded_replica, "docs/operate/disk-space.md", profiles.scarce_space),

@@ -1,0 +1,18 @@
+"""Mutants that make lease renewals wait behind a long backlog of unapplied entries."""
+
+import sys
+
+import pytest
+
+from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.replica.requests import Requests
+
+
+def lead_before_applying(patch: pytest.MonkeyPatch) -> None:
+    """The choice of a leader ignores whether the replica has applied its log."""
+    patch.setattr(ConsensusCore, "is_behind", property(lambda self: False))
+
+
+def admit_by_command_count(patch: pytest.MonkeyPatch) -> None:
+    """A leader limits only the number of unapplied commands, and not their work."""
+    patch.setattr(Requests, "_free_work", lambda self: sys.maxsize)
