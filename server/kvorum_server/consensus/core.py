@@ -557,6 +557,10 @@ class ConsensusCore:
         """See ``ReplicaHealth.quorum_has_space`` in ``health.py``."""
         return not isinstance(self.state, Leader) or self.state.health.quorum_has_space()
 
+    def outpaces_followers(self) -> bool:
+        """See ``ReplicaHealth.outpaces_followers`` in ``health.py``."""
+        return isinstance(self.state, Leader) and self.state.health.outpaces_followers()
+
     def with_state(self) -> set[ReplicaId]:
         """Return the replicas that have not lost their state.
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from kvorum_server.consensus.progress import Progress, ProgressState
-from kvorum_server.consensus.quorum import has_quorum
+from kvorum_server.consensus.quorum import can_elect, has_quorum
 from kvorum_server.types import ReplicaId
 
 if TYPE_CHECKING:
@@ -59,6 +59,16 @@ class ReplicaHealth:
         return frozenset(
             replica for replica, progress in self._followers.items() if progress.is_behind
         )
+
+    def outpaces_followers(self) -> bool:
+        """Return whether the followers could replace this leader, but are all behind."""
+        behind = self.behind_replicas()
+        if not behind:
+            return False
+        configuration = self._core.log.configuration
+        voters = self._active() & self.with_state() & configuration.all_voters()
+        voters.discard(self._core.replica)
+        return voters <= behind and can_elect(configuration, voters)
 
     def with_state(self) -> set[ReplicaId]:
         """Return the replicas whose state is known to be intact, possibly including the leader."""

@@ -319,8 +319,8 @@ class ReplicaManager:
         """Apply committed entries, and return the replicas that applied any."""
         # Applying a large entry takes milliseconds, so let the node send its messages and write its
         # log records first. A follower also waits until its own log write is durable, because the
-        # leader is waiting for the follower's acknowledgement of that write. A follower with
-        # pending reads skips that second wait. `postpone_backlog` limits both delays.
+        # leader is waiting for the follower's acknowledgement of that write. A follower that has
+        # pending reads or is behind skips that second wait. `postpone_backlog` limits both delays.
         has_output = bool(outbox.records or outbox.urgent or outbox.messages)
         applying = []
         for replica in self._active.values():
@@ -348,7 +348,9 @@ class ReplicaManager:
 
     def _must_delay_apply(self, replica: Replica) -> bool:
         """Return whether `replica` is a follower that should wait for a log sync or a flush."""
-        awaits_sync = bool(self._writes) and not replica.requests.reads.waiting
+        # Under load, some write is always in flight, so a follower that waited could not catch up.
+        is_urgent = replica.requests.reads.waiting > 0 or replica.consensus.is_behind
+        awaits_sync = bool(self._writes) and not is_urgent
         must_wait = awaits_sync or self.space.status.engine_is_behind
         return must_wait and not replica.is_leader
 

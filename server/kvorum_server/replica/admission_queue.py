@@ -6,7 +6,8 @@ weight of the commands (see ``Batcher``). Lease renewals and the commands of nod
 
 The time that a unit takes depends on the commands, the machine and the node's other groups. The
 limit is therefore adjusted continuously, so that a committed entry waits for about
-``APPLY_WAIT_SECONDS``.
+``APPLY_WAIT_SECONDS``. A new leader has to apply its own backlog first, so admission is also
+*paced* while all followers are behind.
 
 Further commands wait here, unparsed and in their order of arrival. Connections take turns, so a
 bulk writer does not delay a client with a few commands.
@@ -30,6 +31,11 @@ ENTRIES_MAX: Final = 8.0
 raised the limit, and expensive ones follow.
 """
 
+PACED_ENTRIES_PER_TICK: Final = 1 / 16
+"""The admitted work while all followers are behind. It is far below what a node can apply, but
+enough for clients that acquire locks or write a few keys.
+"""
+
 SHARES_MAX: Final = 16
 """The most shares into which the limit is divided, because admitting a share has a fixed cost."""
 
@@ -50,6 +56,23 @@ class WorkLimit:
         """The work in the latest measurement, or 0 if that has been used."""
         self._appended_at = self._committed_at = 0.0
         self._is_saturated = False
+        self._is_paced = False
+        self._credit = 0
+        """While paced, the work that may still be admitted. A large command makes it negative."""
+
+    def free(self, unapplied: int) -> int:
+        """Return how much work may be admitted in addition to the work `unapplied`."""
+        free = self.work - unapplied
+        return min(free, self._credit) if self._is_paced else free
+
+    def charge(self, work: int) -> None:
+        if self._is_paced:
+            self._credit -= work
+
+    def tick(self, *, is_paced: bool) -> None:
+        per_tick = math.ceil(PACED_ENTRIES_PER_TICK * self._entry_work)
+        self._credit = min(self._credit + per_tick, per_tick) if is_paced else 0
+        self._is_paced = is_paced
 
     def measure(
         self, work: int, *, appended_at: float, committed_at: float, is_saturated: bool

@@ -180,10 +180,12 @@ class Requests:
         self._limit.adjust(outbox.moment)
         while self._can_admit():
             proposed, arrived_at = self._queue.take(self._free_work(), self._limit.work)
+            work = self._batcher.work
             self._admit(proposed, arrived_at, level, authorize, outbox)
+            self._limit.charge(self._batcher.work - work)
 
     def _free_work(self) -> int:
-        return self._limit.work - self._appended_work - self._batcher.work
+        return self._limit.free(self._appended_work + self._batcher.work)
 
     def _can_admit(self) -> bool:
         return self._queue.commands > 0 and self._free_work() > 0
@@ -369,9 +371,9 @@ class Requests:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether the next tick must append postponed commands or retry blocked queries."""
+        """Whether the next tick has waiting or postponed commands, or blocked queries to retry."""
         has_commands = self.follow_ups or self._postponed or self._has_batches
-        return bool(has_commands) or self.reads.has_blocked
+        return bool(has_commands or self._queue.commands) or self.reads.has_blocked
 
     def tick(self, outbox: Outbox) -> None:
         """Redirect the queries that have waited too long for this follower to catch up, and
@@ -379,6 +381,7 @@ class Requests:
         """
         for connection, request in self.reads.take_overdue():
             self._replica.reply(connection, [request], [_not_leader(self._replica)], outbox)
+        self._limit.tick(is_paced=self._replica.consensus.outpaces_followers())
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
         self._batch_is_due = self._has_batches

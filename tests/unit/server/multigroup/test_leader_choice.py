@@ -49,6 +49,17 @@ def miss_entries(cluster, leader, absent):
     assert absent.replica.consensus.is_behind
 
 
+def overload(cluster, leader, followers):
+    """Make `followers` stop applying, and wait until `leader` knows that they are behind."""
+    for follower in followers:
+        follower.is_overloaded = True
+    cluster.tick()
+    leader.propose(put(b"first"))
+    write_later(cluster, leader)
+    cluster.tick(SLOW.heartbeat_ticks + 1)
+    assert all(follower.replica.consensus.is_behind for follower in followers)
+
+
 def with_one_behind(position=2):
     """Return the cluster, its leader, its current follower and the follower at `position`."""
     cluster = Trio(SLOW, make=SlowMachine)
@@ -141,15 +152,29 @@ def test_followers_that_are_all_behind_still_elect_a_leader():
     cluster = Trio(SLOW, make=SlowMachine)
     leader, *followers = cluster.machines
     cluster.elect(leader)
-    for follower in followers:
-        follower.is_overloaded = True
-    cluster.tick()
-    leader.propose(put(b"first"))
-    write_later(cluster, leader)
-    cluster.tick(SLOW.heartbeat_ticks)
-    assert all(follower.replica.consensus.is_behind for follower in followers)
+    overload(cluster, leader, followers)
     leader.turn(Stopping())
     cluster.settle()
     cluster.cut_off = {leader.identity}
     cluster.tick(SLOW.election_ticks_max)
     assert sum(map(has_led, followers)) == 1
+
+
+@pytest.mark.parametrize(
+    ("behind", "down", "is_paced"), [(2, 0, True), (1, 0, False), (1, 1, False)]
+)
+def test_leader_slows_down_only_if_all_its_successors_are_behind(behind, down, is_paced):
+    cluster = Trio(CONFIG, make=SlowMachine)
+    leader, *followers = cluster.machines
+    cluster.elect(leader)
+    cluster.cut_off = {follower.identity for follower in followers[2 - down :]}
+    overload(cluster, leader, followers[:behind])
+    ids = leader.propose(*[put(KEY)] * 1000)
+    cluster.settle()
+    cluster.tick(2)
+    answered = sum(request in leader.answers for request in ids)
+    assert answered == (3 * 64 if is_paced else 1000)
+    for follower in followers:
+        follower.is_overloaded = False
+    cluster.tick(2 * CONFIG.heartbeat_ticks + 1)
+    assert leader.answers[ids[-1]].HasField("put")
