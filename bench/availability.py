@@ -18,7 +18,7 @@ from kvorum import TLS, AsyncClient, KvorumError
 from tests.chaos import network
 from tests.chaos.topology import NetworkFaults
 from tests.kit.certificates import Authority
-from tests.kit.cluster import Cluster, Location, eventually, loopback
+from tests.kit.cluster import Cluster, Location, NodeProcess, eventually, loopback
 from tests.kit.preload import compile_library
 
 SLOW_SYNCS = Path(__file__).with_name("slow_syncs.c")
@@ -36,7 +36,9 @@ CLIENT_PROCESSES = 10
 """With hundreds of clients, one iteration of a process's loop can outlast a handshake's timeout."""
 SYNC_MS = {"slow": 2000, "hung": 3_600_000}
 OBSERVATION_SECONDS = 12.0
-"""Longer than the default TTL of a lock, and than the time after which accounts are stale."""
+"""Longer than the default TTL of a lock, than the time after which accounts are stale, and than the
+wait before a restarted node regains its leadership.
+"""
 NORMAL_SECONDS_MAX = 0.25
 PAUSE_SECONDS = 0.1
 
@@ -86,8 +88,7 @@ async def _run(directory: Path, row: Row, clients: int) -> dict[str, float]:
         users = [f"user{number}" if row.setup == "password" else "" for number in range(clients)]
         await _start(cluster, authority, admin, users)
         if row.operation == "kill":
-            holder = "machine" if any(users) else "admin"
-            return await _kill_leader(cluster, admin, authority.user(holder).paths(), users, stack)
+            return await _kill_and_restart_leader(cluster, authority, admin, users, stack)
 
         async def are_leaders_spread() -> bool:
             leaders[:] = [(await cluster.leader(group)).name for group in range(partitions + 1)]
@@ -122,8 +123,7 @@ async def _start(
         return False
 
     for node in cluster.nodes:
-        ca, certificate, key = authority.node(node.name, [node.address.partition(":")[0]]).paths()
-        node.start("--tls-ca", ca, "--tls-certificate", certificate, "--tls-key", key)
+        _start_node(node, authority)
     await admin.add_role("all")
     await admin.grant("all", prefix="", read=True, write=True, capabilities=["users", "status"])
     await admin.add_user("admin", roles=["all"])
@@ -134,10 +134,15 @@ async def _start(
     await cluster.caught_up(group=0)
 
 
-async def _kill_leader(
+def _start_node(node: NodeProcess, authority: Authority) -> None:
+    ca, certificate, key = authority.node(node.name, [node.address.partition(":")[0]]).paths()
+    node.start("--tls-ca", ca, "--tls-certificate", certificate, "--tls-key", key)
+
+
+async def _kill_and_restart_leader(
     cluster: Cluster,
+    authority: Authority,
     admin: AsyncClient,
-    files: Sequence[str],
     users: Sequence[str],
     stack: contextlib.AsyncExitStack,
 ) -> dict[str, float]:
@@ -147,15 +152,25 @@ async def _kill_leader(
         crowd.stdin.write(f"{method}\n".encode())
         return int(crowd.stdout.readline())
 
-    async def run(method: str) -> tuple[float, int]:
+    async def run(method: str) -> list[int]:
+        return await asyncio.gather(*(asyncio.to_thread(ask, one, method) for one in crowds))
+
+    async def timed(method: str) -> tuple[float, int]:
         started = time.monotonic()
-        counts = await asyncio.gather(*(asyncio.to_thread(ask, one, method) for one in crowds))
+        counts = await run(method)
         return time.monotonic() - started, sum(counts)
 
     async def term() -> int:
         return (await admin.status((await cluster.leader()).address)).groups[1].term
 
+    async def has_rejoined() -> bool:
+        with contextlib.suppress(KvorumError):  # the node may still be starting
+            groups = (await admin.status(killed.address)).groups
+            return any(one.group == 1 and one.term >= term_after for one in groups)
+        return False
+
     crowds, values = [], {}
+    files = authority.user("machine" if any(users) else "admin").paths()
     command = [sys.executable, "-m", "bench.crowd", (await cluster.leader()).address, *files]
     for number in range(CLIENT_PROCESSES):
         share = users[number::CLIENT_PROCESSES]
@@ -167,17 +182,29 @@ async def _kill_leader(
     first_term = await term()
     await run("connect")
     if not any(users):
-        values["one handshake per client, seconds"], _ = await run("handshake")
+        values["one handshake per client, seconds"], _ = await timed("handshake")
     term_before = await term()
     # After such an election, the clients keep a connection that survives the fault.
     values["elections before the fault (must be 0)"] = term_before - first_term
-    (await cluster.leader()).kill()
-    seconds, failures = await run("put")
+    killed = await cluster.leader()
+    killed.kill()
+    seconds, failures = await timed("put")
     values |= {"all served, seconds": seconds, "failed puts": failures}
     if any(users):
         await asyncio.sleep(OBSERVATION_SECONDS - seconds)
-        _, values["lost locks"] = await run("lost_locks")
-    return values | {"further elections": await term() - term_before - 1}
+        values["lost locks"] = sum(await run("lost_locks"))
+    term_after = await term()
+    values["further elections"] = term_after - term_before - 1
+
+    await run("start_writing")
+    _start_node(killed, authority)
+    await eventually(has_rejoined, f"{killed.name} has rejoined the cluster")
+    await asyncio.sleep(OBSERVATION_SECONDS)
+    values["restart, failed puts"] = sum(await run("stop_writing"))
+    values["restart, slowest put, seconds"] = max(await run("slowest_put_ms")) / 1000
+    if any(users):
+        values["restart, lost locks"] = sum(await run("lost_locks")) - values["lost locks"]
+    return values | {"restart, leader changes": await term() - term_after}
 
 
 async def _observe(writers: Sequence[AsyncClient], inject: Callable[[], None]) -> dict[str, float]:

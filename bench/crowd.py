@@ -4,7 +4,9 @@ Each input line names a method of `Crowd`. The output line is its result.
 """
 
 import asyncio
+import random
 import sys
+import time
 from collections.abc import Sequence
 
 import uvloop
@@ -17,6 +19,7 @@ from kvorum_server.transport.open_files import raise_open_file_limit
 PASSWORD = "benchmark"
 TIMEOUT_SECONDS = 60
 CONCURRENT_HANDSHAKES = 8
+WRITE_INTERVAL_SECONDS = 1.0
 
 
 class Crowd:
@@ -25,6 +28,9 @@ class Crowd:
     def __init__(self, leader: str, files: Sequence[str], users: Sequence[str]) -> None:
         self._leader, self._tls, self._users = leader, Tls(TlsFiles(*files)), users
         self._locks: list[Lock] = []
+        self._writers: list[asyncio.Task[int]] = []
+        self._is_writing = False
+        self._slowest_put_seconds = 0.0
         self._clients = [
             AsyncClient(
                 leader,
@@ -57,6 +63,30 @@ class Crowd:
     async def put(self) -> int:
         """Send a put from all clients concurrently, and return the number of failures."""
         return sum(await asyncio.gather(*(put_fails(kv, "key") for kv in self._clients)))
+
+    async def start_writing(self) -> None:
+        """Make every client send puts at intervals, until `stop_writing`."""
+        self._is_writing = True
+        self._writers = [asyncio.create_task(self._write(kv)) for kv in self._clients]
+
+    async def _write(self, kv: AsyncClient) -> int:
+        failures = 0
+        await asyncio.sleep(random.uniform(0, WRITE_INTERVAL_SECONDS))
+        while self._is_writing:
+            sent = time.monotonic()
+            failures += await put_fails(kv, "key")
+            self._slowest_put_seconds = max(self._slowest_put_seconds, time.monotonic() - sent)
+            await asyncio.sleep(WRITE_INTERVAL_SECONDS)
+        return failures
+
+    async def stop_writing(self) -> int:
+        """Wait for the puts in flight, and return the number of failures since `start_writing`."""
+        self._is_writing = False
+        return sum(await asyncio.gather(*self._writers))
+
+    async def slowest_put_ms(self) -> int:
+        """Return the highest latency since `start_writing`."""
+        return round(1000 * self._slowest_put_seconds)
 
     async def lost_locks(self) -> int:
         """Return the number of locks that are no longer held."""
