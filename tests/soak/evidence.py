@@ -20,6 +20,7 @@ WORKLOADS = (
     "visitors",
     "cleanup",
     "fleet",
+    "locks",
     "new keys",
     "relayed",
     *(f"{api} leases" for api in APIS),

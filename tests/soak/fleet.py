@@ -103,14 +103,20 @@ class Fleet(Workloads):
             await self._repeat("fleet", 1 / size.client_seconds, write)
 
     async def _hold(self, kv: kvorum.AsyncClient, name: str) -> None:
-        """Hold a lock until the run ends. Record each loss when it happens."""
+        """Hold a lock until the run ends. The schedule never stops more than one node, so a loss
+        is a violation even during a planned disruption.
+        """
         while not self._stopping.is_set():
+            begin = time.monotonic_ns()
             try:
-                async with kv.lock(name, ttl=self._size.lock_seconds, cancel_on_loss=True):
+                async with kv.lock(name, cancel_on_loss=True):
                     await self._stopping.wait()
             except kvorum.LockLost as error:
-                now = time.monotonic_ns()
-                self._recorder.add(Note("violation", "fleet", now, now, str(error)))
+                self._recorder.add(
+                    Note("violation", "locks", begin, time.monotonic_ns(), str(error))
+                )
+            else:
+                self._recorder.add(Note("success", "locks", begin, time.monotonic_ns()))
 
     async def _churn(self, kv: kvorum.AsyncClient, number: int) -> None:
         """Write keys that have never existed, and delete them."""

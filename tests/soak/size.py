@@ -11,7 +11,7 @@ class Size:
     users: int
     client_seconds: float
     locks: int
-    lock_seconds: float
+    """The number of clients that hold a lock with the default TTL throughout the run."""
     go_watchers: int
     relayed_clients: int
     keys_per_second: int
@@ -30,20 +30,17 @@ SIZES = {
         users=100,
         client_seconds=10,
         locks=200,
-        lock_seconds=10,
         go_watchers=100,
         relayed_clients=4,
         keys_per_second=1000,
         token_seconds=120,
         settle_seconds=40,
     ),
-    # The locks must survive the stalls of a machine that runs other tests.
     "small": Size(
         clients=8,
         users=2,
         client_seconds=2,
-        locks=2,
-        lock_seconds=60,
+        locks=4,
         go_watchers=2,
         relayed_clients=1,
         keys_per_second=100,
