@@ -75,6 +75,8 @@ class Directory:
         """By group: the addresses of its replicas."""
         self.level = 0
         """The highest feature level that any node has reported, or 0 if it is unknown."""
+        self.is_relaying = False
+        """Whether the client is outside the cluster's network and depends on relays."""
         self._catalog_index = -1
         """The catalog's log index at which the newest partition table was read."""
 

@@ -139,6 +139,15 @@ class Dispatcher:
         links, self._to_open = self._to_open, []
         return links
 
+    def open_standby_links(self, group: int, now: float) -> None:
+        """Dial the unconnected replicas of `group`, so that a failover needs no new connection."""
+        # A relay occupies two nodes and breaks with either, and each attempt costs a handshake.
+        if self.directory.is_relaying:
+            return
+        for link in self.directory.replicas(group):
+            if link.dialable(now):
+                self._dial(link, now)
+
     def wake_at(self) -> float | None:
         """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         if not self.pending.calls:

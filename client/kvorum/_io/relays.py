@@ -70,8 +70,6 @@ class Relays:
         """The delay before a concurrent attempt to open a relay. Until one relay has shown how long
         opening takes, it is None, and no concurrent attempt is made.
         """
-        self._is_relaying = False
-        """Whether the client is outside the cluster's network and depends on relays."""
 
     def reached(self, address: str) -> None:
         """Record that `address` accepted a TCP connection."""
@@ -148,9 +146,10 @@ class Relays:
         self, dial: Dial, address: str, method: str, direct: "asyncio.Task[Dialled]", wait: float
     ) -> Dialled | None:
         """Return a relayed stream after `wait` seconds, or None to rely on `direct`."""
+        directory = self.dispatcher.directory
         if wait and (await asyncio.wait((direct,), timeout=wait))[0]:
             return None
-        if not self._is_relaying:
+        if not directory.is_relaying:
             await asyncio.wait((direct,), timeout=HEAD_START_SECONDS)
             await self._probe_members(address, method)
         if not self._may_need_relay(address, method):
@@ -163,7 +162,7 @@ class Relays:
             return None
         # While another relay is being opened, open none to a node that was not named as a leader. A
         # client that searches for the leader would otherwise open a relay to every follower.
-        is_guess = not self.dispatcher.directory.was_named_leader(address)
+        is_guess = not directory.was_named_leader(address)
         is_busy = any(_now() - since < FAILOVER_SECONDS for since in self._opening_since)
         if method == "KV/Session" and is_guess and is_busy:
             raise StreamBroken("was not tried, because another relay is being opened")
@@ -173,13 +172,13 @@ class Relays:
             self._dialled_at.pop(address, None)
             if broken.status in (UNAUTHENTICATED, "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"):
                 raise
-            longest = RELAYING_RETRY_SECONDS_MAX if self._is_relaying else RETRY_SECONDS_MAX
+            longest = RELAYING_RETRY_SECONDS_MAX if directory.is_relaying else RETRY_SECONDS_MAX
             _, delay = self._retries.get(address, (0.0, 0.0))
             self._retries[address] = _now(), min(max(2 * delay, RETRY_SECONDS_MIN), longest)
-            if self._is_relaying and broken.status:  # the direct connection would only time out
+            if directory.is_relaying and broken.status:  # the direct connection would only time out
                 raise
             return None
-        self._is_relaying |= self._is_outside(address)
+        directory.is_relaying |= self._is_outside(address)
         self._retries.pop(address, None)
         # Replace the relay once the member is directly reachable. A client without sessions keeps
         # its request stream, because closing the stream would fail the writes in flight.
@@ -265,7 +264,7 @@ class Relays:
             # client's network, it may belong to another server.
             self._reachable.pop(address, None)
         self.reached(address)
-        self._is_relaying = False
+        self.dispatcher.directory.is_relaying = False
         await stream.close()
 
 

@@ -263,6 +263,7 @@ class LeaseKeeper:
                 self._renewals.failed(due, self.now())
             else:
                 self._renewals.answered(due, future.result(), now)
+                self._prepare_for_failover(group)
             self._set_timer()
 
         route = self.caller.dispatcher.route(group)
@@ -274,3 +275,15 @@ class LeaseKeeper:
             self._renewals.failed(due, now)
         else:
             future.add_done_callback(settled)
+
+    def _prepare_for_failover(self, group: int) -> None:
+        """Connect to all replicas of `group`, because any of them may be its next leader.
+
+        Otherwise all holders would start their TLS handshakes when the leader fails, and the last
+        would finish too late. This runs after each successful renewal, when the leases have the
+        most time left. A lease that ends before its first renewal costs no connection.
+        """
+        if self._renewals:  # empty if the client was closed during the renewal
+            pump = self.caller.connections.pump()
+            self.caller.dispatcher.open_standby_links(group, pump.loop.time())
+            pump.flush_soon()
