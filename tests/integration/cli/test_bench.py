@@ -74,6 +74,7 @@ def test_limits_benchmark_counts_the_writes_of_the_hits(tmp_path: Path) -> None:
 def test_availability_benchmark_serves_all_clients_after_a_failover(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "availability", "--rows", "clients", "--clients", "10")
     assert result["rounds"]["kill-clients: failed puts"] == [0]
+    assert result["rounds"]["kill-clients: restart, failed puts"] == [0]
 
 
 @pytest.mark.slow
