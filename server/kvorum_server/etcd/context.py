@@ -24,8 +24,8 @@ TIMEOUT_SECONDS_MAX = 7.0
 another node.
 """
 LONG_TIMEOUT_SECONDS = 60.0
-"""The timeout if a retry on another node would not help: during a large delete, and for the reads
-that complete the response of an applied txn.
+"""The timeout if a retry on another node would not help: during a large delete or a bulk load,
+and for the reads that complete the response of an applied txn.
 """
 
 

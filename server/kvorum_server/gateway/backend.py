@@ -23,7 +23,7 @@ from kvorum_server.events import Event
 from kvorum_server.gateway.hold import Hold
 from kvorum_server.gateway.limits import PAGE_BYTES, Limits, PageSource
 from kvorum_server.gateway.local_commits import LocalCommits
-from kvorum_server.gateway.local_requests import STALE
+from kvorum_server.gateway.local_requests import STALE, WAIT_SECONDS_MAX
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.gateway.requests import DEFAULT_SECONDS
@@ -96,7 +96,7 @@ class ClusterRequest(Pending):
         super().__init__()
         self._caller = caller
         self.deadline_max = deadline_max
-        """How far :meth:`Shared.extend_deadlines` may move the call's deadline."""
+        """How far ``_extend_deadline`` may move the call's deadline."""
         self.call: Request | None = None
         self.is_local = False
         self._outcome: Any = None
@@ -165,14 +165,27 @@ class Shared:
         """Give the requests to `group` more time, because its replicas are busy with a sweep."""
         for client in self.clients.values():
             for call in (*client.local.pending.values(), *client.caller.dispatcher.pending.calls):
-                request = call.promise
-                if call.route.group != group or not isinstance(request, ClusterRequest):
-                    continue
-                extra = min(now + DEFAULT_SECONDS, request.deadline_max) - call.deadline
-                if extra > 0:
-                    call.deadline += extra
-                    call.timeout += extra
+                if call.route.group == group:
+                    _extend_deadline(call, now)
             client.local.keep_history_reads(group, now)
+
+    def extend_waiting_writes(self, now: float) -> None:
+        """Give more time to the writes that wait for admission by a leader that serves others."""
+        for client in self.clients.values():
+            # A write that waits at the local replica is passed to the library after a second.
+            for call in client.caller.dispatcher.pending.calls:
+                is_served = now - call.route.responded_at <= WAIT_SECONDS_MAX
+                if is_served and isinstance(call, CommandCall) and call.rejection is None:
+                    _extend_deadline(call, now)
+
+
+def _extend_deadline(call: Request, now: float) -> None:
+    request = call.promise
+    if isinstance(request, ClusterRequest):
+        extra = min(now + DEFAULT_SECONDS, request.deadline_max) - call.deadline
+        if extra > 0:
+            call.deadline += extra
+            call.timeout += extra
 
 
 class Backend:

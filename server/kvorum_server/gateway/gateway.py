@@ -118,8 +118,11 @@ class Gateway:
         finally:
             await client.close()
 
-    def check_sweeps(self, now: float) -> None:
-        """Keep requests from timing out behind a large delete. Call this periodically."""
+    def extend_deadlines(self, now: float) -> None:
+        """Keep requests from timing out behind a large delete or a bulk load, because another node
+        would be no faster. Call this periodically.
+        """
+        self._shared.extend_waiting_writes(now)
         for group, replica in self._node.manager.replicas.items():
             if replica.machine.unfinished and replica.has_backlog:
                 self._shared.extend_deadlines(group, now)

@@ -560,7 +560,7 @@ class Node:
         self._server.health.set_serving(self._health.update(now))
         self._activity.update(now)
         self.etcd.check_leader(now)
-        self.gateway.check_sweeps(now)
+        self.gateway.extend_deadlines(now)
 
     def _current_checks(self) -> tuple[Check, ...]:
         """Run and return the readiness checks. The last periodic result may be outdated, especially

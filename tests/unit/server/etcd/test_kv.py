@@ -9,6 +9,7 @@ import pytest
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.config import Config, ConfigError
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.etcd import api, context, errors, keyspace, kv, ranges, selection
 from kvorum_server.etcd.writes import count_operations
 from kvorum_server.gateway import local_requests, statuses
@@ -398,6 +399,18 @@ async def test_previous_values_above_the_memory_bound_report_that_the_delete_was
         assert not (await served.etcd.Range(pb.RangeRequest(**ALL))).count
 
 
+@pytest.mark.interpreted
+async def test_writes_wait_for_admission_beyond_their_timeout(tmp_path, monkeypatch):
+    async with serving(tmp_path, entry_commands_max=16) as served:
+        await served.etcd.Put(pb.PutRequest(key=b"first"))
+        monkeypatch.setattr(context, "TIMEOUT_SECONDS_MAX", 2.5)
+        # The leader now admits one command per tick, so the puts take at least four seconds.
+        monkeypatch.setattr(ConsensusCore, "outpaces_followers", lambda core: True)
+        requests = [pb.PutRequest(key=b"%d" % number) for number in range(160)]
+        responses = await asyncio.gather(*map(served.etcd.Put, requests))
+        assert sorted(response.header.revision for response in responses) == list(range(3, 163))
+
+
 async def stall_sweep(monkeypatch, start):
     """Call `start`, and stall its sweep. Return the call and a function that resumes the sweep.
 
@@ -446,7 +459,7 @@ async def test_previous_values_wait_for_a_long_sweep(tmp_path, monkeypatch, sees
     async with serving(tmp_path, **SMALL_PAGES) as served:
         names = await fill(served, 30)
         if not sees_sweep:
-            monkeypatch.setattr(served.node.gateway, "check_sweeps", lambda now: None)
+            monkeypatch.setattr(served.node.gateway, "extend_deadlines", lambda now: None)
         request = pb.DeleteRangeRequest(**ALL, prev_kv=True)
         deleting, resume = await stall_sweep(monkeypatch, lambda: served.etcd.DeleteRange(request))
         await asyncio.sleep(local_requests.WAIT_SECONDS_MAX + SHORT_SECONDS)
