@@ -119,7 +119,8 @@ def draw_episode(generator: random.Random, partitions: int, ttl: float | None) -
                 batches=batches,
                 batch_keys=batch_keys,
                 concurrency=concurrency_max if is_flood else 4,
-                ttl=ttl,
+                # While expiry lags, new keys with a TTL may wait longer than a transaction can.
+                ttl=LONG_TTL if kind == "transactions" and ttl else ttl,
             )
         )
     absent = generator.choice(("none", "leader", "leader", "followers"))
