@@ -257,8 +257,10 @@ class ReplicaManager:
             self._handle(event, outbox)
         active = self._active.values()
         for replica in active:
-            if replica.requests.has_new:
+            if replica.requests.has_waiting:
+                self._count_sharers(replica)
                 replica.requests.admit_waiting(self._level, self.access.authorizer, outbox)
+            if replica.requests.has_new:
                 replica.requests.propose(self._level, outbox)
         self._drain(list(active), outbox)
         self._drain(self._apply(outbox), outbox)
@@ -343,6 +345,13 @@ class ReplicaManager:
                 replica.last_served = self._served
         return applying
 
+    def _count_sharers(self, admitting: Replica) -> None:
+        sharers = 0
+        for replica in self.replicas.values():
+            if replica is admitting or replica.has_backlog or replica.requests.pending_commands:
+                sharers += 1
+        admitting.requests.share_with(sharers)
+
     def _can_apply(self, replica: Replica) -> bool:
         return replica.has_due_backlog and not self._must_delay_apply(replica)
 
@@ -377,6 +386,7 @@ class ReplicaManager:
             case Proposed():
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:
+                    self._count_sharers(replica)
                     replica.requests.submit(event, self._level, self.access.authorizer, outbox)
             case Queried():
                 replica = self._find(event.connection, event.group, event.ids, outbox)

@@ -27,8 +27,8 @@ APPLY_WAIT_SECONDS: Final = 0.2
 
 ENTRIES_MIN: Final = 0.25
 ENTRIES_MAX: Final = 8.0
-"""The range of the limit, in full entries. The maximum bounds the delay if cheap commands have
-raised the limit, and expensive ones follow.
+"""The range of the limit, in full entries. The busy groups of a node share the minimum. The maximum
+bounds the delay if cheap commands have raised the limit, and expensive ones follow.
 """
 
 PACED_ENTRIES_PER_TICK: Final = 1 / 16
@@ -51,7 +51,11 @@ class WorkLimit:
     """
 
     def __init__(self, entry_work: int) -> None:
-        self.work = self._entry_work = entry_work
+        self._entry_work = entry_work
+        self._estimate = 0
+        """The work that the latest measurement allows."""
+        self.sharers = 1
+        """The number of groups on this node that have unapplied work."""
         self._measured_work = 0
         """The work in the latest measurement, or 0 if that has been used."""
         self._appended_at = self._committed_at = 0.0
@@ -59,6 +63,12 @@ class WorkLimit:
         self._is_paced = False
         self._credit = 0
         """While paced, the work that may still be admitted. A large command makes it negative."""
+
+    @property
+    def work(self) -> int:
+        # Without waiting commands, a long delay says little about how much work the node can do.
+        entries_min = ENTRIES_MIN if self._is_saturated else 1.0
+        return max(self._estimate, math.ceil(entries_min * self._entry_work / self.sharers))
 
     def free(self, unapplied: int) -> int:
         """Return how much work may be admitted in addition to the work `unapplied`."""
@@ -96,10 +106,7 @@ class WorkLimit:
         allowed = self._committed_at - self._appended_at + APPLY_WAIT_SECONDS
         elapsed = moment - self._appended_at
         factor = 2.0 if allowed >= 2 * elapsed else allowed / elapsed
-        entries = self._measured_work * factor / self._entry_work
-        # Without waiting commands, a long delay says little about how much work the node can do.
-        entries_min = ENTRIES_MIN if self._is_saturated else 1.0
-        self.work = math.ceil(self._entry_work * max(entries_min, min(ENTRIES_MAX, entries)))
+        self._estimate = round(min(self._measured_work * factor, ENTRIES_MAX * self._entry_work))
         self._measured_work = 0
 
 

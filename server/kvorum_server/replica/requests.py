@@ -154,6 +154,11 @@ class Requests:
         """
         return self._pending_commands + self._queue.commands
 
+    @property
+    def has_waiting(self) -> bool:
+        """Whether commands wait for admission."""
+        return self._queue.commands > 0
+
     # --- Admission ---
 
     def submit(self, proposed: Proposed, level: int, authorize: Authorize, outbox: Outbox) -> None:
@@ -172,6 +177,10 @@ class Requests:
             self._queue.add(proposed, outbox.arrived_at)
             self.admit_waiting(level, authorize, outbox)
 
+    def share_with(self, groups: int) -> None:
+        """Record how many groups have unapplied work on this node, including this one."""
+        self._limit.sharers = groups
+
     def admit_waiting(self, level: int, authorize: Authorize, outbox: Outbox) -> None:
         """Admit waiting commands until the unapplied work reaches its limit."""
         if self._replica.consensus.transferee is not None:
@@ -188,7 +197,7 @@ class Requests:
         return self._limit.free(self._appended_work + self._batcher.work)
 
     def _can_admit(self) -> bool:
-        return self._queue.commands > 0 and self._free_work() > 0
+        return self.has_waiting and self._free_work() > 0
 
     def _reject_waiting(self, result: bytes, outbox: Outbox) -> None:
         for connection in self._queue.connections():
@@ -373,7 +382,7 @@ class Requests:
     def needs_ticks(self) -> bool:
         """Whether the next tick has waiting or postponed commands, or blocked queries to retry."""
         has_commands = self.follow_ups or self._postponed or self._has_batches
-        return bool(has_commands or self._queue.commands) or self.reads.has_blocked
+        return bool(has_commands) or self.has_waiting or self.reads.has_blocked
 
     def tick(self, outbox: Outbox) -> None:
         """Redirect the queries that have waited too long for this follower to catch up, and
@@ -611,7 +620,7 @@ class Requests:
                 batch.work_in_log,
                 appended_at=batch.taken_at,
                 committed_at=moments[3],
-                is_saturated=self._queue.commands > 0,
+                is_saturated=self.has_waiting,
             )
         for connection, ids in batch.clients:
             end = position + len(ids)

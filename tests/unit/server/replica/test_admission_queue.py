@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.events import Disconnected, Proposed, Received, TransferRequested
+from kvorum_proto.wire.tokens import partition_of
+from kvorum_server.events import Bootstrapped, Disconnected, Proposed, Received, TransferRequested
 from kvorum_server.replica.admission_queue import APPLY_WAIT_SECONDS, ENTRIES_MAX, WorkLimit
 from kvorum_server.state_machine import commands_in
 from kvorum_server.types import EntryKind, Envelope, HeartbeatResponse
@@ -13,7 +14,9 @@ from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
     GROUP,
+    Machine,
     alone,
+    bootstrap_record,
     encoded,
     put,
     trio,
@@ -30,10 +33,10 @@ def txn(number, puts=19):
     return wire.Submission(txn=wire.Txn(success=operations))
 
 
-def unapplied(machine):
+def unapplied(replica):
     """Return the commands in the log that are not applied."""
-    log = machine.replica.consensus.log
-    entries = log.entries(machine.replica.applied[0] + 1, log.last_index)
+    log = replica.consensus.log
+    entries = log.entries(replica.applied[0] + 1, log.last_index)
     payloads = [entry.payload for entry in entries if entry.kind is EntryKind.COMMANDS]
     return [command for payload in payloads for command in commands_in(payload)]
 
@@ -45,7 +48,7 @@ def test_bulk_load_enters_the_log_in_parts_and_in_order(per_batch):
     for first in range(0, 70, per_batch):
         ids += machine.propose(*map(txn, range(first, first + per_batch)))
     machine.turn()
-    assert len(unapplied(machine)) <= ENTRY // 20
+    assert len(unapplied(machine.replica)) <= ENTRY // 20
     assert machine.replica.requests.pending_commands == 70
     machine.settle()
     revisions = [machine.answers[request].txn.revision for request in ids]
@@ -152,3 +155,17 @@ def test_limit_returns_to_one_entry_after_a_pause():
     limit.measure(8000, appended_at=0.0, committed_at=0.001, is_saturated=False)
     limit.adjust(60.0)
     assert limit.work == 1000
+
+
+def test_busy_groups_of_a_node_share_the_initial_limit():
+    machine = Machine(11, SMALL)
+    machine.turn(Bootstrapped(bootstrap_record([machine.identity], SMALL, partitions=8)))
+    machine.tick(SMALL.election_ticks_max + 1)
+    keys = [b"%d" % number for number in range(8 * ENTRY)]
+    for group in range(1, 9):
+        puts = [put(key) for key in keys if 1 + partition_of(key, 8) == group]
+        machine.turn(Proposed(CLIENT, group, machine.request(len(puts)), encoded(*puts)))
+    replicas = machine.manager.replicas.values()
+    assert sum(len(unapplied(replica)) for replica in replicas) < 3 * ENTRY
+    machine.settle()
+    assert sum(answer.HasField("put") for answer in machine.answers.values()) == len(keys)
