@@ -55,8 +55,12 @@ async def test_metrics_follow_the_calls_and_are_documented(tmp_path):
             "grpc_server_handled_total Put InvalidArgument": 1,
         }
         assert {name: found[name] for name in expected} == expected
-        status = await served.etcd.Status(pb.StatusRequest())
-        assert found["etcd_mvcc_db_total_size_in_bytes"] == status.dbSizeInUse
+
+        async def sizes_match():  # an entry of the node itself can change the size in between
+            size = (await scrape(served.node))["etcd_mvcc_db_total_size_in_bytes"]
+            return size == (await served.etcd.Status(pb.StatusRequest())).dbSizeInUse
+
+        await eventually(sizes_match, "the metric equals the size in the status")
         assert found["etcd_disk_wal_fsync_duration_seconds_count"] > 0
         names = {name.split()[0] for name in found if not name.endswith(("_sum", "_count"))}
         manual = MANUAL.read_text()
