@@ -153,7 +153,12 @@ class Context:
     def start_call(self, size_bytes: int, *, urgent: bool = False) -> Awaitable[None]:
         """Count a request as in flight until :meth:`end_call`, or raise Busy."""
         backend = self.backend
-        return backend.limits.start_call(backend.connection, size_bytes, self.timeout(), urgent)
+        # A request waits here only behind the large requests of a bulk load.
+        remaining = self.exchange.time_remaining() if self._has_deadline else None
+        timeout = LONG_TIMEOUT_SECONDS
+        if remaining is not None:
+            timeout = min(timeout, cluster_timeout(remaining))
+        return backend.limits.start_call(backend.connection, size_bytes, timeout, urgent)
 
     def end_call(self) -> None:
         self.backend.limits.end_call(self.backend.connection)

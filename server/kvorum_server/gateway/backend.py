@@ -175,7 +175,8 @@ class Shared:
             # A write that waits at the local replica is passed to the library after a second.
             for call in client.caller.dispatcher.pending.calls:
                 is_served = now - call.route.responded_at <= WAIT_SECONDS_MAX
-                if is_served and isinstance(call, CommandCall) and call.rejection is None:
+                only_waits = call.rejection is None or call.rejection.code == wire.BUSY
+                if is_served and only_waits and isinstance(call, CommandCall):
                     _extend_deadline(call, now)
 
 
