@@ -49,7 +49,7 @@ MODULES = (
     *("kv/sessions/lease_state", "kv/sessions/ttl_index", "kv/commands/overdue"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/time_slice", "storage/wal", "kv/prefetch", "replica/read_ahead"),
-    *("replica/admission_queue", "replica/catch_up", "gateway/local_commits"),
+    *("replica/admission_queue", "replica/weights", "replica/catch_up", "gateway/local_commits"),
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
     *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
     *("transport/http2/stepper", "transport/http2/task_call"),

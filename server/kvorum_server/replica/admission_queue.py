@@ -1,8 +1,8 @@
 """Keeps clients' commands out of a leader's log until the leader can apply them soon.
 
 Entries are applied in order, so a lease renewal waits for every entry before it. The leader
-therefore limits the *work* of the client commands that it has admitted but not applied. Work is the
-weight of the commands (see ``Batcher``). Lease renewals and the commands of nodes are exempt.
+therefore limits the *work* of the client commands that it has admitted but not applied. Work is an
+estimated number of keys (see ``weights.py``). Lease renewals and the commands of nodes are exempt.
 
 The time that a unit takes depends on the commands, the machine and the node's other groups. The
 limit is therefore adjusted continuously, so that a committed entry waits for about
@@ -129,7 +129,7 @@ class WaitingBatch:
         return self._taken == len(self.proposed.ids)
 
     def take(self, work: int, weigh: Callable[[Submission], int]) -> Proposed:
-        """Remove and return the first commands that reach the weight `work`, or all of them."""
+        """Remove and return the first commands that amount to `work`, or all of them."""
         proposed = self.proposed
         if self._submissions is None:
             self._submissions = _divisible_commands(proposed)
@@ -163,7 +163,7 @@ def _divisible_commands(proposed: Proposed) -> list[Submission]:
 
 
 class AdmissionQueue:
-    """The commands that wait for admission to one group. `weigh` returns a command's weight."""
+    """The commands that wait for admission to one group. `weigh` returns a command's work."""
 
     def __init__(self, weigh: Callable[[Submission], int]) -> None:
         self._weigh = weigh

@@ -21,14 +21,10 @@ from kvorum_proto.command_pb2 import (
     MALFORMED,
     UNAVAILABLE,
     CommandBatch,
-    Compare,
-    DeleteRange,
     Error,
     ErrorCode,
     Result,
     Submission,
-    TransactionPart,
-    Txn,
 )
 from kvorum_proto.levels import (
     EXPIRING_KEYS_LEVEL,
@@ -48,10 +44,9 @@ from kvorum_server.config import Config
 from kvorum_server.kv.commands.admission import check_command_lengths
 from kvorum_server.kv.commands.locks import locked
 from kvorum_server.kv.commands.space_admission import needs_space
-from kvorum_server.kv.commands.sweep import OLD_BYTES_MAX
 from kvorum_server.kv.commands.ttl_pacing import TtlPacing
+from kvorum_server.replica.weights import Weights
 from kvorum_server.state_machine import StateMachine
-from kvorum_server.storage.rows import is_single_key
 
 NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup", "renew_tokens"})
 """Internal commands that only other nodes may send."""
@@ -65,6 +60,11 @@ DRAIN_MS = 250
 """An estimate of the time that a node needs to process a full request queue."""
 
 RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
+
+WORK_RANGE_DIVISOR = 8
+"""Most ranges are small. If admission assumed the largest size, only a few range deletes could be
+in flight, which would limit their rate on a slow disk or network.
+"""
 
 
 class Batch:
@@ -371,8 +371,7 @@ class Batcher:
     """Packs validated commands into as few entries as the limits allow.
 
     Applying an entry delays heartbeats, so entries are also limited by *weight*: a command that may
-    touch a thousand keys counts as a thousand commands. `lease_keys` returns the number of keys
-    that revoking a lease deletes, and `prepared_keys` the number that a transaction has locked.
+    touch a thousand keys counts as a thousand commands. See ``Weights`` for the arguments.
     """
 
     def __init__(
@@ -383,32 +382,29 @@ class Batcher:
     ) -> None:
         self._commands_max = config.entry_commands_max
         self._bytes_max = config.entry_bytes_max
-        self.set_limits(config)
         self._lease_keys = lease_keys
         self._prepared_keys = prepared_keys
+        self.set_limits(config)
         self.batches: list[Batch] = []
         self.commands = self.size = self.work = 0
         """The totals of ``batches``."""
 
     def set_limits(self, config: Config) -> None:
         self._config = config
-        self._range_weight = config.range_keys_max
-        # A command that may start a sweep needs an entry of its own.
-        self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
-        # Revoking a lease with at most this many keys needs no sweep. The size of values matters
-        # too, because a delete must read the large ones that were written below feature level 6.
-        self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
+        self._weights = Weights(config, self._lease_keys, self._prepared_keys)
+        self._work = Weights(config, self._lease_keys, self._prepared_keys, WORK_RANGE_DIVISOR)
 
     def add(self, connection: int, admitted: Admitted, is_limited: bool = False) -> None:
-        """Add the commands. If `is_limited`, their weight also counts as ``Batch.work``."""
+        """Add the commands. If `is_limited`, they also count toward ``Batch.work``."""
         if not admitted.submissions:
             return
         submissions = admitted.submissions
         operations = [submission.WhichOneof("command") or "" for submission in submissions]
-        weight = len(submissions)
+        weight = work = len(submissions)
         # Each put has the weight 1, so a batch of only puts needs no calculation.
         if operations.count("put") != weight:
-            weight = sum(map(self._weight, operations, submissions))
+            weight = sum(map(self._weights.of, operations, submissions))
+            work = sum(map(self._work.of, operations, submissions))
         is_large = weight > self._commands_max or len(admitted.encoded) > self._bytes_max
         if is_large and len(admitted.submissions) > 1:
             self._add_in_parts(connection, admitted, is_limited)
@@ -423,8 +419,8 @@ class Batcher:
         self.commands += len(operations)
         self.size += len(admitted.encoded)
         if is_limited:
-            batch.work += weight
-            self.work += weight
+            batch.work += work
+            self.work += work
 
     def _batch_that_fits(self, weight: int, size: int) -> Batch:
         if self.batches:
@@ -440,89 +436,14 @@ class Batcher:
             encoded = CommandBatch(submissions=[submission]).SerializeToString()
             self.add(connection, Admitted([submission], [request], encoded), is_limited)
 
-    def weigh(self, submission: Submission) -> int:
-        """Return the weight of a command that has not been validated yet."""
+    def work_of(self, submission: Submission) -> int:
+        """Return the work of a command that has not been validated yet."""
         operation = submission.WhichOneof("command") or ""
         if operation != "put" and check_command_lengths(submission, self._config) is not None:
             return 1  # weighing its lists could block the node, and it will be rejected
-        return self._weight(operation, submission)
-
-    def _weight(self, operation: str, submission: Submission) -> int:
-        """Estimate a command's cost in keys. The types that are not listed count as one key."""
-        match operation:
-            case "put":
-                return 1
-            case "txn":
-                return self._weight_of_txn(submission.txn)
-            case "lease_revoke":
-                keys = self._lease_keys(submission.lease_revoke.lease)
-                return 1 + keys if keys <= self._small_lease_keys else self._sweep_weight
-            case "delete_range":
-                return self._weight_of_delete(submission.delete_range)
-            case "lease_expire":
-                return self._sweep_weight
-            case "lease_keep_alive":
-                return max(1, len(submission.lease_keep_alive.leases))
-            case "prepare":
-                return self._weight_of_part(submission.prepare.part)
-            case "decide":
-                decide = submission.decide
-                # In three-phase commit, the primary has prepared its part too.
-                prepared = self._prepared_keys(decide.transaction.number)
-                return prepared + self._weight_of_part(decide.part)
-            case "finish" | "confirm" | "drop":
-                return 1 + self._prepared_keys(getattr(submission, operation).transaction.number)
-            case _:
-                return 1
-
-    def _weight_of_part(self, part: TransactionPart) -> int:
-        weight = 1 + len(part.reads) + len(part.writes)
-        scans = part.scans
-        if scans:
-            weight += len(scans) + min(sum(scan.count for scan in scans), self._range_weight)
-        return weight
-
-    def _weight_of_delete(self, delete: DeleteRange) -> int:
-        if not delete.range_end:
-            return 1
-        return self._sweep_weight if delete.atomic else self._range_weight
-
-    def _weight_of_txn(self, txn: Txn) -> int:
-        """Estimate the maximum number of keys that `txn` touches, counting both branches."""
-        compares = txn.compares[:]
-        operations = txn.success[:] + txn.failure[:]
-        weight = 1 + len(compares) + len(operations)
-        touched = sum(self._range_weight for compare in compares if _may_scan_range(compare))
-        for operation in operations:
-            match operation.WhichOneof("operation"):
-                case "txn":
-                    weight += self._weight_of_txn(operation.txn)
-                case "lease_keep_alive":
-                    weight += len(operation.lease_keep_alive.leases)
-                case "lease_revoke":
-                    touched += self._lease_keys(operation.lease_revoke.lease)
-                case "range":
-                    query = operation.range
-                    if not is_single_key(query.key, query.range_end):
-                        is_limited = query.limit != 0 and not query.count_only
-                        touched += query.limit if is_limited else self._range_weight
-                case "delete_range" if operation.delete_range.range_end:
-                    touched += self._range_weight
-                    if operation.delete_range.atomic:
-                        weight += self._sweep_weight
-        # `range_keys_max` limits the total for all ranges of a txn, not each range.
-        return weight + min(touched, self._range_weight)
+        return self._work.of(operation, submission)
 
     def take(self) -> list[Batch]:
         batches, self.batches = self.batches, []
         self.commands = self.size = self.work = 0
         return batches
-
-
-def _may_scan_range(compare: Compare) -> bool:
-    """Return whether `compare` may read many keys. A test for an empty range stops at the first."""
-    return bool(compare.range_end) and not (
-        compare.relation == Compare.EQUAL
-        and compare.HasField("create_revision")
-        and compare.create_revision == 0
-    )

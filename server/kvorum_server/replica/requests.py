@@ -105,7 +105,7 @@ class Requests:
         self._config = config
         self._urgent = Batcher(config, self._lease_keys, self._prepared_keys)
         self._batcher = Batcher(config, self._lease_keys, self._prepared_keys)
-        self._queue = AdmissionQueue(self._batcher.weigh)
+        self._queue = AdmissionQueue(self._batcher.work_of)
         self._limit = WorkLimit(config.entry_commands_max)
         self._appended_work = 0
         """The total ``Batch.work`` in ``_pending``."""

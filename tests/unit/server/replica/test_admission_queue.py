@@ -169,3 +169,10 @@ def test_busy_groups_of_a_node_share_the_initial_limit():
     assert sum(len(unapplied(replica)) for replica in replicas) < 3 * ENTRY
     machine.settle()
     assert sum(answer.HasField("put") for answer in machine.answers.values()) == len(keys)
+
+
+def test_range_deletes_count_as_small_ranges():
+    machine = alone()
+    delete = wire.Submission(delete_range=wire.DeleteRange(key=b"a", range_end=b"b"))
+    machine.propose(*[delete] * 100)
+    assert len(unapplied(machine.replica)) == 9
