@@ -31,6 +31,12 @@ ENTRIES_MAX: Final = 8.0
 bounds the delay if cheap commands have raised the limit, and expensive ones follow.
 """
 
+FAST_COMMIT_SECONDS: Final = 0.025
+"""With slower commits, the maximum grows in proportion, so that it does not limit the rate."""
+
+GROWTH_MAX: Final = 4.0
+"""The largest factor by which one measurement raises the limit."""
+
 PACED_ENTRIES_PER_TICK: Final = 1 / 16
 """The admitted work while all followers are behind. It is far below what a node can apply, but
 enough for clients that acquire locks or write a few keys.
@@ -66,7 +72,7 @@ class WorkLimit:
 
     @property
     def work(self) -> int:
-        # Without waiting commands, a long delay says little about how much work the node can do.
+        # Without waiting commands, a long delay does not show how much work the node can do.
         entries_min = ENTRIES_MIN if self._is_saturated else 1.0
         return max(self._estimate, math.ceil(entries_min * self._entry_work / self.sharers))
 
@@ -101,12 +107,14 @@ class WorkLimit:
         """
         if not self._measured_work:
             return
-        # The time until the commit is allowed in addition. Otherwise the limit would shrink on a
-        # slow disk or network, where more work in flight adds no delay.
-        allowed = self._committed_at - self._appended_at + APPLY_WAIT_SECONDS
-        elapsed = moment - self._appended_at
-        factor = 2.0 if allowed >= 2 * elapsed else allowed / elapsed
-        self._estimate = round(min(self._measured_work * factor, ENTRIES_MAX * self._entry_work))
+        commit = self._committed_at - self._appended_at
+        wait = max(moment - self._committed_at, 1e-6)
+        # Work that waits for its commit adds no delay, so that time is allowed in addition. After
+        # slow commits, this factor is close to 1, so a very short wait raises the limit faster.
+        factor = (commit + APPLY_WAIT_SECONDS) / (commit + wait)
+        factor = min(GROWTH_MAX, max(factor, APPLY_WAIT_SECONDS / (GROWTH_MAX * wait)))
+        work_max = ENTRIES_MAX * self._entry_work * max(1.0, commit / FAST_COMMIT_SECONDS)
+        self._estimate = round(min(self._measured_work * factor, work_max))
         self._measured_work = 0
 
 

@@ -125,7 +125,7 @@ class Replica(ReplicaBase):
         self._next_commands: Sequence[Submission] | None = None
         """The commands of the first committed entry, once they are parsed."""
         self._forecast: RenewalForecast | None = None
-        """The results of the committed lease renewals that wait for the end of a sweep."""
+        """The results of the committed lease renewals in the backlog."""
         self._prefetch: RunningPrefetch | None = None
         """Reads the rows of ``_next_commands``."""
         self._backlog_is_due = False
@@ -330,15 +330,17 @@ class Replica(ReplicaBase):
             # `effort` is a running total, so the difference is the work of this entry or step.
             budget.commands -= max(1, commands + self.machine.effort - effort)
         self._backlog_is_due = self.has_backlog
-        if self.machine.unfinished and self.is_leader:
+        is_late = bool(self._committed) and self.requests.is_overdue(self._committed[0])
+        if self.is_leader and (self.machine.unfinished or is_late):
             self._confirm_renewals(outbox)
 
     def _confirm_renewals(self, outbox: Outbox) -> None:
-        """Respond to the committed lease renewals that wait behind an unfinished sweep. Otherwise a
-        long sweep would make their clients lose their locks.
+        """Respond to the committed lease renewals that wait behind an unfinished sweep, or behind
+        commands that take longer than estimated. Otherwise their clients could lose their locks.
         """
         machine = self.machine
-        assert isinstance(machine, KvMachine)
+        if not isinstance(machine, KvMachine):
+            return
         if self._forecast is None:
             self._forecast = machine.forecast()
         forecast = self._forecast

@@ -63,6 +63,9 @@ FAST_COMMIT_AGE_MS: Final = 1000
 (see ``Requests._is_collecting``).
 """
 
+OVERDUE_MS: Final = 500
+"""The age of an unapplied entry which shows that too much work was admitted."""
+
 COLLECTED_COMMANDS_MAX: Final = 64
 """With this many commands, an entry is appended without waiting for more, because the fixed cost of
 replication no longer matters.
@@ -585,6 +588,10 @@ class Requests:
         self._pending_commands -= len(pending.batch.submissions)
         self._appended_work -= pending.batch.work
         return pending.batch
+
+    def is_overdue(self, entry: Entry) -> bool:
+        """Return whether this leader appended the unapplied `entry` over ``OVERDUE_MS`` ago."""
+        return entry.index in self._pending and self._replica.log_time - entry.stamp > OVERDUE_MS
 
     def reply_early(self, entry: Entry, results: list[bytes], outbox: Outbox) -> None:
         """Send the predicted `results` of the committed but unapplied `entry`. An empty result

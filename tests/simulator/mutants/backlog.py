@@ -14,5 +14,6 @@ def lead_before_applying(patch: pytest.MonkeyPatch) -> None:
 
 
 def admit_by_command_count(patch: pytest.MonkeyPatch) -> None:
-    """A leader limits only the number of unapplied commands, and not their work."""
+    """A leader limits only the number of unapplied commands, and renewals wait for all of them."""
     patch.setattr(Requests, "_free_work", lambda self: sys.maxsize)
+    patch.setattr(Requests, "is_overdue", lambda self, entry: False)

@@ -1,6 +1,6 @@
-"""Predicts the results of committed lease renewals that wait behind a sweep.
+"""Predicts the results of committed lease renewals that wait behind a sweep or a long backlog.
 
-A sweep can outlast a TTL, and clients give up a lease whose renewal gets no response. The leader
+Either can outlast a TTL, and clients give up a lease whose renewal gets no response. The leader
 therefore responds early if no preceding entry can change the result.
 """
 

@@ -6,8 +6,16 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.wire.tokens import partition_of
-from kvorum_server.events import Bootstrapped, Disconnected, Proposed, Received, TransferRequested
+from kvorum_server.events import (
+    Bootstrapped,
+    Disconnected,
+    Proposed,
+    Received,
+    Ticked,
+    TransferRequested,
+)
 from kvorum_server.replica.admission_queue import APPLY_WAIT_SECONDS, ENTRIES_MAX, WorkLimit
+from kvorum_server.replica.requests import OVERDUE_MS
 from kvorum_server.state_machine import commands_in
 from kvorum_server.types import EntryKind, Envelope, HeartbeatResponse
 from tests.unit.server.multigroup.manager_setup import (
@@ -176,3 +184,29 @@ def test_range_deletes_count_as_small_ranges():
     delete = wire.Submission(delete_range=wire.DeleteRange(key=b"a", range_end=b"b"))
     machine.propose(*[delete] * 100)
     assert len(unapplied(machine.replica)) == 9
+
+
+def test_limit_for_cheap_commands_grows_quickly_despite_slow_commits():
+    limit = WorkLimit(1000)
+    for _ in range(3):
+        limit.measure(limit.work, appended_at=0.0, committed_at=0.2, is_saturated=True)
+        limit.adjust(0.201)
+    assert limit.work == 64_000
+
+
+def test_renewal_behind_overdue_entries_is_confirmed_before_they_are_applied():
+    machine = alone(replace(CONFIG, apply_commands_max=1))
+    (grant,) = machine.propose(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=10_000)))
+    machine.settle()
+    keep_alive = wire.LeaseKeepAlive(leases=[machine.answers[grant].lease_grant.lease])
+    delete = wire.Submission(delete_range=wire.DeleteRange(key=b"a", range_end=b"b"))
+    deletes = machine.propose(*[delete] * 8)
+    (renewal,) = machine.propose(wire.Submission(lease_keep_alive=keep_alive), urgent=True)
+    machine.turn(Ticked(machine.free_bytes))
+    machine.sync()
+    for milliseconds in (OVERDUE_MS, 1):
+        assert renewal not in machine.answers
+        machine.now += milliseconds
+        machine.turn()
+    assert machine.answers[renewal].lease_keep_alive.ttl_ms == [10_000]
+    assert deletes[-1] not in machine.answers
