@@ -10,8 +10,8 @@ A node uses this module in these cases:
 - An operator requests the transfer.
 - Another node should lead so that the load is balanced (see ``balancing.py``).
 
-A replica that is behind (``ConsensusCore.is_behind``) is never chosen. As the leader, it could
-respond to no request, not even a lease renewal, until it had applied its backlog.
+A replica that is behind (``ConsensusCore.is_behind``) is never chosen here. As the leader, it could
+not respond to any request, even a lease renewal, until it had applied its backlog.
 """
 
 from collections.abc import Collection

@@ -10,7 +10,7 @@ limit is therefore adjusted continuously, so that a committed entry waits for ab
 *paced* while all followers are behind.
 
 Further commands wait here, unparsed and in their order of arrival. Connections take turns, so a
-bulk writer does not delay a client with a few commands.
+client with a few commands does not wait for another client's whole bulk load.
 """
 
 import math

@@ -64,7 +64,7 @@ FAST_COMMIT_AGE_MS: Final = 1000
 """
 
 OVERDUE_MS: Final = 500
-"""The age of an unapplied entry which shows that too much work was admitted."""
+"""The age of an unapplied entry from which the renewals behind it are confirmed early."""
 
 COLLECTED_COMMANDS_MAX: Final = 64
 """With this many commands, an entry is appended without waiting for more, because the fixed cost of
