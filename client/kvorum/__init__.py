@@ -77,17 +77,22 @@ from kvorum._recipes.barrier import (
     DoubleBarrier,
 )
 from kvorum._recipes.counter import BlockingCounter, Counter
-from kvorum._recipes.election import BlockingElection, BlockingLeadership, Election, Leadership
-from kvorum._recipes.fencing import FencedResource
-from kvorum._recipes.inspection import LockInfo
-from kvorum._recipes.job import BlockingJob, Job
-from kvorum._recipes.job_repair import JobInfo, QueueCounts
-from kvorum._recipes.lock import BlockingLock, Lock
+from kvorum._recipes.locks.election import (
+    BlockingElection,
+    BlockingLeadership,
+    Election,
+    Leadership,
+)
+from kvorum._recipes.locks.fencing import FencedResource
+from kvorum._recipes.locks.inspection import LockInfo
+from kvorum._recipes.locks.lock import BlockingLock, Lock
+from kvorum._recipes.locks.read_write_lock import BlockingReadWriteLock, ReadWriteLock
+from kvorum._recipes.locks.semaphore import BlockingSemaphore, Semaphore
 from kvorum._recipes.optimistic import BlockingOptimistic, Optimistic
 from kvorum._recipes.party import BlockingParty, BlockingPresence, Party, Presence
-from kvorum._recipes.queue import BlockingQueue, Queue
-from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
-from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
+from kvorum._recipes.queues.job import BlockingJob, Job
+from kvorum._recipes.queues.queue import BlockingQueue, Queue
+from kvorum._recipes.queues.repair import JobInfo, QueueCounts
 from kvorum._recipes.view import BlockingView, View
 from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._typed.client import BlockingTypedClient, TypedClient

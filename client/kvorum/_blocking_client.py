@@ -24,14 +24,14 @@ from kvorum._kv.watch import BlockingWatch
 from kvorum._recipes.barrier import BlockingBarrier, BlockingDoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import BlockingCounter
-from kvorum._recipes.election import BlockingElection
-from kvorum._recipes.lock import BlockingLock
+from kvorum._recipes.locks.election import BlockingElection
+from kvorum._recipes.locks.lock import BlockingLock
+from kvorum._recipes.locks.read_write_lock import BlockingReadWriteLock
+from kvorum._recipes.locks.semaphore import BlockingSemaphore
 from kvorum._recipes.methods import blocking_run_as_leader
 from kvorum._recipes.optimistic import BlockingOptimistic
 from kvorum._recipes.party import BlockingParty
-from kvorum._recipes.queue import BlockingQueue
-from kvorum._recipes.read_write_lock import BlockingReadWriteLock
-from kvorum._recipes.semaphore import BlockingSemaphore
+from kvorum._recipes.queues.queue import BlockingQueue
 from kvorum._recipes.view import BlockingView
 from kvorum._transactions.methods import blocking_run_transaction
 from kvorum._transactions.transactions import BlockingTransaction

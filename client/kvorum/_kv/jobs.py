@@ -30,6 +30,6 @@ class Completion:
 
 @runtime_checkable
 class AnyJob(Protocol):
-    """The part of `_recipes.job.Job` that a transaction uses."""
+    """The part of `_recipes.queues.job.Job` that a transaction uses."""
 
     def _completion(self, caller: Caller) -> tuple[Fence, Completion]: ...

@@ -7,7 +7,7 @@ from kvorum_proto.command_pb2 import Put
 
 @runtime_checkable
 class AnyQueue(Protocol):
-    """The methods of `_recipes.queue.Queue` that a transaction uses."""
+    """The methods of `_recipes.queues.queue.Queue` that a transaction uses."""
 
     def _check_client(self, caller: object) -> None: ...
 

@@ -8,12 +8,12 @@ from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_keeper import LeaseKeeper
 from kvorum._operations import RecipeKey
-from kvorum._recipes.hold import Holds
+from kvorum._recipes.locks.hold import Holds
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes, Item
 
 if TYPE_CHECKING:
-    from kvorum._recipes.job_schedule import Schedule
+    from kvorum._recipes.queues.schedule import Schedule
 
 TURN_MARGIN_SECONDS_MAX = 0.1
 

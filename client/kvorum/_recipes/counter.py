@@ -18,9 +18,9 @@ from kvorum._io.tracing import traced
 from kvorum._kv.fence import Fence
 from kvorum._operations import DECIMAL, INT64_MAX, INT64_MIN, DeleteRange, Put, as_int64, as_key
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.lock import Lock
+from kvorum._recipes.locks.lock import Lock
+from kvorum._recipes.locks.wait_queue import LAST_CHECK_SECONDS, WaitQueue
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Optimistic
-from kvorum._recipes.wait_queue import LAST_CHECK_SECONDS, WaitQueue
 from kvorum._types import Bytes, Duration, MaybeNone
 from kvorum_proto.wire.bounds import out_of_bounds
 

@@ -14,17 +14,17 @@ from kvorum._operations import as_bytes, as_whole
 from kvorum._recipes.barrier import Barrier, DoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
-from kvorum._recipes.election import BlockingLeadership, Election, Leadership
-from kvorum._recipes.inspection import LockInfo, break_hold, list_locks
-from kvorum._recipes.leader_job import Stop, run_while_leading, underlying_interrupt
-from kvorum._recipes.lock import Lock
+from kvorum._recipes.locks.election import BlockingLeadership, Election, Leadership
+from kvorum._recipes.locks.inspection import LockInfo, break_hold, list_locks
+from kvorum._recipes.locks.leader_job import Stop, run_while_leading, underlying_interrupt
+from kvorum._recipes.locks.lock import Lock
+from kvorum._recipes.locks.read_write_lock import ReadWriteLock
+from kvorum._recipes.locks.semaphore import Semaphore
+from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
 from kvorum._recipes.party import Party
-from kvorum._recipes.queue import Queue
-from kvorum._recipes.read_write_lock import ReadWriteLock
-from kvorum._recipes.semaphore import Semaphore
+from kvorum._recipes.queues.queue import Queue
 from kvorum._recipes.view import View
-from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._types import Bytes, Duration, Item, MaybeNone
 
 T = TypeVar("T")

@@ -36,9 +36,9 @@ from kvorum._operations import (
     prefix_end,
     range_of,
 )
-from kvorum._recipes.inspection import contenders_of
-from kvorum._recipes.job_keys import Keys
-from kvorum._recipes.job_repair import JobState, Repair
+from kvorum._recipes.locks.inspection import contenders_of
+from kvorum._recipes.queues.keys import Keys
+from kvorum._recipes.queues.repair import JobState, Repair
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes
 from kvorum._undo.changed_keys import ChangedKeys

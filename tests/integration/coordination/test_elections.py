@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, LockLost, Participant
-from kvorum._recipes.election import Election
+from kvorum._recipes.locks.election import Election
 from kvorum._recipes.party import Party
 from tests.kit.cluster import (
     LONG_TTL,

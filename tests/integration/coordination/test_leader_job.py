@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from kvorum import Client, Locked, LockLost, TransactionAborted, Unavailable
-from kvorum._recipes import leader_job
+from kvorum._recipes.locks import leader_job
 from tests.kit.cluster import eventually
 
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvorum import JSON, AsyncClient, Client, InvalidRequest, LockLost
-from kvorum._recipes.hold import Hold
+from kvorum._recipes.locks.hold import Hold
 from kvorum.testing import Cluster
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

@@ -22,8 +22,8 @@ from kvorum import (
 )
 from kvorum._io.loop_lock import LoopLock
 from kvorum._io.owner import _recorded
-from kvorum._recipes.admission import ADMITTED_MAX
-from kvorum._recipes.lock_decorator import decorate_async
+from kvorum._recipes.locks.admission import ADMITTED_MAX
+from kvorum._recipes.locks.decorator import decorate_async
 from kvorum.testing import Cluster
 from kvorum_cli.commands.lock import taken
 from kvorum_cli.exits import Exit, Stop

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvorum import AsyncClient, Client, InvalidRequest, Locked, Participant
-from kvorum._recipes.read_write_lock import ReadWriteLock
-from kvorum._recipes.semaphore import PERMITS_MAX, Semaphore
+from kvorum._recipes.locks.read_write_lock import ReadWriteLock
+from kvorum._recipes.locks.semaphore import PERMITS_MAX, Semaphore
 from tests.kit.cluster import Cluster, Program, eventually
 
 TTL = 1.5

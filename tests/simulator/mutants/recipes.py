@@ -11,9 +11,9 @@ from kvorum._io.environment import Environment
 from kvorum._kv.guard import Loss, LossGuard
 from kvorum._kv.renewal import RENEWALS_PER_TTL, KeptAliveLease
 from kvorum._recipes.contender import Contender
-from kvorum._recipes.hold import Hold
-from kvorum._recipes.lock import Lock
-from kvorum._recipes.wait_queue import WaitQueue
+from kvorum._recipes.locks.hold import Hold
+from kvorum._recipes.locks.lock import Lock
+from kvorum._recipes.locks.wait_queue import WaitQueue
 
 DAY_SECONDS = 86_400.0
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 
 from kvorum._client import AsyncClient
-from kvorum._recipes.lock import Lock
+from kvorum._recipes.locks.lock import Lock
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.run import ScenarioRun

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvorum._recipes.wait_queue import WaitQueue
+from kvorum._recipes.locks.wait_queue import WaitQueue
 from tests.simulator.scenarios.process_cluster import run_client
 
 

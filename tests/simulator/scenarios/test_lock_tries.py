@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum._recipes.wait_queue import FAILED_TRIES_MAX
+from kvorum._recipes.locks.wait_queue import FAILED_TRIES_MAX
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 
 KINDS = {

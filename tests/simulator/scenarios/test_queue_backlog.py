@@ -4,7 +4,7 @@ import asyncio
 
 from kvorum import Delete, Put
 from kvorum._operations import Field
-from kvorum._recipes.job_claims import KEYS_READ
+from kvorum._recipes.queues.claims import KEYS_READ
 from tests.simulator.scenarios.process_cluster import run_client
 
 HELD = KEYS_READ // 2 - 1

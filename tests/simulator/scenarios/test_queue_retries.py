@@ -23,11 +23,11 @@ from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.jobs import Completion
 from kvorum._kv.new_jobs import NewJob
 from kvorum._recipes.contender import contend
-from kvorum._recipes.job_claims import KEYS_READ, WATCHERS
-from kvorum._recipes.job_deliveries import JITTER_SHARE, WARNING_DELIVERIES
-from kvorum._recipes.job_repair import CHANGED_PAGE_JOBS, LISTED_PAGE_JOBS
-from kvorum._recipes.job_schedule import CHECK_SECONDS, MOVES_MAX
-from kvorum._recipes.job_timer import TakeTimer
+from kvorum._recipes.queues.claims import KEYS_READ, WATCHERS
+from kvorum._recipes.queues.deliveries import JITTER_SHARE, WARNING_DELIVERIES
+from kvorum._recipes.queues.repair import CHANGED_PAGE_JOBS, LISTED_PAGE_JOBS
+from kvorum._recipes.queues.schedule import CHECK_SECONDS, MOVES_MAX
+from kvorum._recipes.queues.timer import TakeTimer
 from kvorum._transactions.appends import appends_of
 from kvorum_proto.command_pb2 import CommandBatch, Decide, Prepare
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvorum import InvalidRequest, Item, LockLost
-from kvorum._recipes.inspection import contenders_of
+from kvorum._recipes.locks.inspection import contenders_of
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import run_client
 

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import DeadlineExceeded
 from kvorum._recipes.contender import contend
-from kvorum._recipes.job_claims import CANDIDATES
+from kvorum._recipes.queues.claims import CANDIDATES
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, quiet_cluster
 
 

@@ -9,7 +9,7 @@ from collections import defaultdict
 
 from kvorum._client import AsyncClient
 from kvorum._errors import KvorumError
-from kvorum._recipes.job import Job
+from kvorum._recipes.queues.job import Job
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.run import ScenarioRun

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import StaleToken
-from kvorum._recipes.fencing import FencedResource
+from kvorum._recipes.locks.fencing import FencedResource
 
 CREATE = "CREATE TABLE account (name TEXT PRIMARY KEY, balance INTEGER, token INTEGER NOT NULL)"
 WRITE = """

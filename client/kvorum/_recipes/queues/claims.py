@@ -1,6 +1,6 @@
 """Give each free job of a queue to one consumer.
 
-A waiting consumer *registers* by adding a key to the line (see `job_keys`). Jobs and registered
+A waiting consumer *registers* by adding a key to the line (see `keys`). Jobs and registered
 consumers are both ordered by arrival, and the k-th consumer gets the k-th free job. Every consumer
 sees both lists, so consumers that register together claim different jobs. A consumer that finds
 free jobs and no waiting consumer claims a job without registering, which is a *direct claim*.
@@ -22,10 +22,10 @@ from kvorum._kv.jobs import Completion
 from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, send_grant, while_held
-from kvorum._recipes.job_keys import DIGITS, Keys, match
-from kvorum._recipes.job_schedule import FIRST_READ_SHARE, Schedule
-from kvorum._recipes.job_timer import TakeTimer
 from kvorum._recipes.mirror import mirrored, read_state, until_deleted
+from kvorum._recipes.queues.keys import DIGITS, Keys, match
+from kvorum._recipes.queues.schedule import FIRST_READ_SHARE, Schedule
+from kvorum._recipes.queues.timer import TakeTimer
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.levels import CLAIM_CHAIN_LEVEL

@@ -18,7 +18,7 @@ from kvorum._io.caller import Pending, first_error
 from kvorum._kv.reading import allow_staleness
 from kvorum._operations import Compare, Delete, Field, Get, Operation, RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.job_keys import DIGITS, Keys, digits_of
+from kvorum._recipes.queues.keys import DIGITS, Keys, digits_of
 from kvorum._types import Duration, Item, ScanResult
 from kvorum_proto.command_pb2 import CommandBatch, Query, Range
 

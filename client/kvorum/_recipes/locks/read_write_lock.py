@@ -11,10 +11,10 @@ A read lock cannot be upgraded to a write lock, because two upgrading readers wo
 from functools import partial
 
 from kvorum._blocking import Blocking, factory
-from kvorum._recipes.admission import ADMITTED_SHARED_MAX
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.lock import BlockingLock, Lock
-from kvorum._recipes.wait_queue import WaitQueue
+from kvorum._recipes.locks.admission import ADMITTED_SHARED_MAX
+from kvorum._recipes.locks.lock import BlockingLock, Lock
+from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._types import Bytes
 
 

@@ -28,9 +28,9 @@ from kvorum._core.results import RANGE, TXN
 from kvorum._errors import DeadlineExceeded, KvorumError, LimitExceeded, Unavailable
 from kvorum._io.cancellation import cancel_and_wait
 from kvorum._operations import RecipeKey, prefix_end
-from kvorum._recipes.admission import ADMITTED_MAX, Admission
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
+from kvorum._recipes.locks.admission import ADMITTED_MAX, Admission
 from kvorum._recipes.mirror import read_state, until_deleted, until_handover
 from kvorum._recipes.wait_timeout import Begin, WaitTimer
 from kvorum._types import Duration, Participant, ScanResult

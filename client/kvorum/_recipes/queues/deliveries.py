@@ -19,10 +19,10 @@ from kvorum._interrupts import is_from_signal_handler
 from kvorum._io.tracing import traced
 from kvorum._operations import Delete, Increment, Operation, as_timeout, write_operation
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.job_claims import Claims, Taken
-from kvorum._recipes.job_keys import Keys
-from kvorum._recipes.job_schedule import Schedule, leader_time_ms
-from kvorum._recipes.job_timer import TakeTimer
+from kvorum._recipes.queues.claims import Claims, Taken
+from kvorum._recipes.queues.keys import Keys
+from kvorum._recipes.queues.schedule import Schedule, leader_time_ms
+from kvorum._recipes.queues.timer import TakeTimer
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Compare, TxnResult
 from kvorum_proto.levels import RETRYING_QUEUES_LEVEL

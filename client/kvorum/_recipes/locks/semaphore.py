@@ -8,10 +8,10 @@ from functools import partial
 
 from kvorum._blocking import Blocking, factory
 from kvorum._errors import InvalidRequest
-from kvorum._recipes.admission import ADMITTED_SHARED_MAX
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.lock import BlockingLock, Lock
-from kvorum._recipes.wait_queue import WaitQueue
+from kvorum._recipes.locks.admission import ADMITTED_SHARED_MAX
+from kvorum._recipes.locks.lock import BlockingLock, Lock
+from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._types import Bytes
 
 PERMITS_MAX = 500

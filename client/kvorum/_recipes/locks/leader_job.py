@@ -19,7 +19,7 @@ from kvorum._errors import (
 )
 from kvorum._io.logger import LOGGER
 from kvorum._io.owner import Owner
-from kvorum._recipes.election import Election, Leadership
+from kvorum._recipes.locks.election import Election, Leadership
 from kvorum._types import Bytes
 
 T = TypeVar("T")

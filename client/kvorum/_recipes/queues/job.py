@@ -12,8 +12,8 @@ from kvorum._kv.fence import Fence
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.jobs import Completion
 from kvorum._kv.reentry_check import ReentryCheck
-from kvorum._recipes.job_claims import Taken
-from kvorum._recipes.job_deliveries import Deliveries
+from kvorum._recipes.queues.claims import Taken
+from kvorum._recipes.queues.deliveries import Deliveries
 from kvorum._types import Duration
 
 

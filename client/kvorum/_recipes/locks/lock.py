@@ -62,9 +62,9 @@ from kvorum._kv.guard import Loss, LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import PAUSE_SECONDS, Contender
-from kvorum._recipes.hold import Hold, LockState, inherited_hold, own_hold
-from kvorum._recipes.lock_decorator import F, decorate_async, decorate_blocking
-from kvorum._recipes.wait_queue import WaitQueue
+from kvorum._recipes.locks.decorator import F, decorate_async, decorate_blocking
+from kvorum._recipes.locks.hold import Hold, LockState, inherited_hold, own_hold
+from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.wait_timeout import Begin, WaitTimer, wait_timeout
 from kvorum._types import Bytes, Duration, Participant
 

@@ -24,10 +24,10 @@ from kvorum._io.tracing import traced
 from kvorum._operations import Field, Put
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import participant
-from kvorum._recipes.lock import Lock
-from kvorum._recipes.lock_decorator import decorate_blocking
+from kvorum._recipes.locks.decorator import decorate_blocking
+from kvorum._recipes.locks.lock import Lock
+from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
-from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._types import Bytes, Duration, Participant
 
 

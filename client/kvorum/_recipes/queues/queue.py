@@ -1,8 +1,8 @@
 """FIFO job queues with at-least-once delivery.
 
-`job_keys` defines how jobs are stored. `job`, `job_deliveries`, `job_claims` and `job_timer`
-implement `Queue.take`. `job_schedule` makes delayed jobs available when they are due, and
-`job_repair` lists, removes and retries jobs.
+`keys` defines how jobs are stored. `job`, `deliveries`, `claims` and `timer`
+implement `Queue.take`. `schedule` makes delayed jobs available when they are due, and
+`repair` lists, removes and retries jobs.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator
@@ -18,11 +18,11 @@ from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_if_string
 from kvorum._operations import as_bytes, as_delay_ms, as_int64, as_seconds, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.job import BlockingJob, Job
-from kvorum._recipes.job_deliveries import Deliveries, RetryPolicy, check_level
-from kvorum._recipes.job_keys import Keys, digits_of
-from kvorum._recipes.job_repair import JobInfo, JobState, QueueCounts, Repair, check_state
-from kvorum._recipes.job_schedule import Schedule, leader_time_ms
+from kvorum._recipes.queues.deliveries import Deliveries, RetryPolicy, check_level
+from kvorum._recipes.queues.job import BlockingJob, Job
+from kvorum._recipes.queues.keys import Keys, digits_of
+from kvorum._recipes.queues.repair import JobInfo, JobState, QueueCounts, Repair, check_state
+from kvorum._recipes.queues.schedule import Schedule, leader_time_ms
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Put, TxnResult
 

@@ -1,4 +1,4 @@
-"""Move delayed jobs into the line of their queue (see `job_keys`) when they are due.
+"""Move delayed jobs into the line of their queue (see `keys`) when they are due.
 
 Consumers do this, so the cluster needs no scheduler. A take first checks for due jobs, unless its
 client has just done so. While takes are waiting, one task of their client sleeps until the earliest
@@ -18,8 +18,8 @@ from kvorum._core.results import RANGE, TIME, TXN
 from kvorum._errors import KvorumError, LimitExceeded
 from kvorum._operations import Field, Txn, prefix_end, write_txn
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.job_keys import DIGITS, Keys
 from kvorum._recipes.mirror import until_put
+from kvorum._recipes.queues.keys import DIGITS, Keys
 from kvorum._types import Duration, ScanResult
 from kvorum_proto.command_pb2 import CommandBatch, Query
 

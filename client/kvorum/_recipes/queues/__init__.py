@@ -1,0 +1,1 @@
+"""Job queues, with retries and delayed jobs."""
