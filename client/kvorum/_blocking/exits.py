@@ -1,0 +1,211 @@
+"""The twins of async context managers, which exit a `with` block exactly once."""
+
+import asyncio
+import functools
+import threading
+import weakref
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from copy import copy as shallow_copy
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+
+from kvorum._blocking.wrappers import Blocking, releasing
+from kvorum._errors import ClientClosed
+from kvorum._io.loop_thread import LoopThread
+from kvorum._io.process import INHERITED, current_process
+
+C_co = TypeVar("C_co", bound=AbstractAsyncContextManager[Any], covariant=True)
+
+
+class _Block:
+    """The state of one `with` statement on a twin.
+
+    It ensures that `__aexit__` runs exactly once, even if a signal interrupts the statement.
+    """
+
+    __slots__ = ("aexit", "dropped", "has_entered", "has_left", "process", "twin_id")
+
+    def __init__(self, twin: object) -> None:
+        self.twin_id = id(twin)
+        self.process = None if isinstance(twin, Reopening) else current_process()
+        """The only process that may exit the block. None if a child may exit it too."""
+        self.has_entered = False
+        self.has_left = False
+        self.dropped: weakref.ref[Any] | None = None
+        """Keeps alive the weak reference whose callback exits the block (see `_Exit`)."""
+        self.aexit: Callable[..., Awaitable[bool | None]] | None = None
+        """The async object's `__aexit__`, as it was looked up before the entry."""
+
+    def is_entering(self, twin: object) -> bool:
+        """Return whether this block's statement is about to enter `twin`."""
+        return self.twin_id == id(twin) and self.dropped is not None and not self.has_entered
+
+
+_entering = threading.local()
+"""Passes the thread's next `_Block` from `_Exit` to `BlockingContext.__enter__`."""
+
+
+def _interrupted() -> tuple[type[BaseException], BaseException, None]:
+    """Return the arguments for `__aexit__` after a signal interrupted `__enter__` or `__exit__`."""
+    error = asyncio.CancelledError("interrupted by a signal")
+    return type(error), error, None
+
+
+async def _leave(
+    original: AbstractAsyncContextManager[Any], block: _Block, *error: Any
+) -> bool | None:
+    if block.has_left:
+        return None
+    block.has_left = True
+    block.dropped = None
+    if block.process not in (None, current_process()):
+        raise ClientClosed(INHERITED)
+    aexit = block.aexit or original.__aexit__
+    block.aexit = None  # `_entering` must not keep the async object alive
+    return await aexit(*error)
+
+
+async def _leave_without_with(
+    original: AbstractAsyncContextManager[Any], *error: Any
+) -> bool | None:
+    return await original.__aexit__(*error)
+
+
+_exit = releasing(_leave)
+_exit_without_with = releasing(_leave_without_with)
+
+
+class _Exit:
+    """A descriptor that provides an interrupt-safe `__exit__` for blocking context managers.
+
+    A signal handler can raise an exception, such as `KeyboardInterrupt`, before the first line of
+    `__exit__` runs. With an ordinary method, a resource such as a lock would then never be
+    released.
+    """
+
+    def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:
+        if twin is None:  # looked up on the class, as `ExitStack` does
+            return _exit_without_with
+        # A `with` statement looks up `__exit__`, which runs this code, just before `__enter__`.
+        block = _entering.block = _Block(twin)
+
+        def dropped(_: object) -> None:
+            block.dropped = None
+            if block.has_entered:
+                _exit(twin, block, *_interrupted())
+
+        # Each `with` statement gets its own `leave`, and holds it until the statement ends. Python
+        # then frees `leave` and calls `dropped`, which exits the block if `leave` has not done so.
+        leave = functools.partial(_exit, twin, block)
+        block.dropped = weakref.ref(leave, dropped)
+        return leave
+
+
+class BlockingContext(Blocking[C_co]):
+    """The twin of an async context manager."""
+
+    def _state(self) -> Self:
+        # In a forked child, an inherited lock reports that it is lost, and keeps its token.
+        return self._holder()
+
+    def _target(self, entered: Any, thread: LoopThread) -> Self:
+        """Return the twin of `entered`, which is the result of `__aenter__`."""
+        return self
+
+    def __enter__(self) -> Self:
+        block = getattr(_entering, "block", None)
+        if block is None or not block.is_entering(self):
+            block = _Block(self)  # entered without a `with` statement
+
+        local = self._activate()
+
+        def leave() -> Coroutine[Any, Any, bool | None]:
+            return _leave(local._original, block, *_interrupted())
+
+        async def enter(original: AbstractAsyncContextManager[Any]) -> Self:
+            # Like `async with`, look up the exit first: a transaction identifies its blocks by
+            # that lookup. A `Reopening` twin may exit another async object after a fork.
+            is_bound = block.dropped is not None and not isinstance(self, Reopening)
+            aexit = original.__aexit__ if is_bound else None
+            entered = await original.__aenter__()
+            block.aexit = aexit
+            return self._target(entered, local._thread)
+
+        result = local._thread.run(local._bind(enter, (), {}, acquires=True), leave)
+        block.has_entered = True  # no calls after this point: a signal could interrupt them
+        return result
+
+    if TYPE_CHECKING:
+
+        def __exit__(
+            self,
+            kind: type[BaseException] | None,
+            error: BaseException | None,
+            traceback: TracebackType | None,
+        ) -> bool | None:
+            """Only for type checkers. `_Exit` provides the method at run time."""
+
+    else:
+        __exit__ = _Exit()
+
+
+class Owned(BlockingContext[C_co]):
+    """The base class of the twins of locks. The copy that a block returns equals its original."""
+
+    _has_owner = True
+    _source: Self | None = None
+    """The twin that this one is a copy of."""
+
+    def _target(self, entered: Any, thread: LoopThread) -> Self:
+        twin = shallow_copy(self)  # keeps the attributes that the application has set
+        Blocking.__init__(twin, entered, thread)
+        twin._remake = self._remake
+        twin._source = self._source or self
+        return twin
+
+    def __eq__(self, other: object) -> bool:
+        # The async objects cannot be compared instead, because a forked child has its own.
+        if not isinstance(other, Owned):
+            return NotImplemented
+        return self is other or self._source is other or other._source is self
+
+    def __hash__(self) -> int:
+        return id(self._source or self)
+
+
+class Reopening(BlockingContext[C_co]):
+    """The base class of the twins of views (see `_recipes.view`).
+
+    In a forked child, an open view is entered again on first use.
+    """
+
+    @abstractmethod
+    def _is_open(self) -> bool:
+        """Return whether the view has been entered and not closed."""
+
+    @abstractmethod
+    def _mark_closed(self) -> None:
+        """Mark the view as closed, without I/O."""
+
+    def _state(self) -> Self:
+        holder: Self = self if self._active is None else self._active
+        process = current_process()
+        if holder._thread.process == process or self._remake is None or not holder._is_open():
+            return holder
+        copy = self._remake().__enter__()
+        self._active = self._copies.setdefault(process, copy)
+        if self._active is not copy:  # another thread was faster
+            copy.__exit__(None, None, None)
+        return self._holder()
+
+    def _local(self) -> Self:
+        self._state()  # enters the view again in a forked child
+        return super()._local()
+
+    def _release_inherited(self) -> bool:
+        is_inherited = self._thread.process != current_process()
+        if is_inherited:
+            self._mark_closed()
+        return is_inherited

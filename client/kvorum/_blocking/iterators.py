@@ -1,0 +1,90 @@
+"""The blocking wrappers of async iterators."""
+
+import functools
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from typing import Concatenate, ParamSpec, TypeVar, cast
+
+from kvorum._blocking.wrappers import Method, derive
+from kvorum._core.scan import Paged
+from kvorum._io.loop_thread import LoopCall, LoopThread
+
+A = TypeVar("A")
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A, P, Iterator[T]]:
+    """Expose a method that returns an async iterator, as one that returns an ordinary iterator."""
+    derived: Method[A, P, Iterator[T]] = derive(
+        method, lambda self, call: BlockingIterator(call(), self._thread)
+    )
+    return derived
+
+
+class BlockingIterator(Iterator[T]):
+    """The blocking wrapper for an async iterator.
+
+    A `Paged` iterator, such as a key scan, is fetched one page at a time. Any other iterator is
+    fetched one item at a time, because items fetched in advance could become outdated.
+    """
+
+    def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:
+        self._pending: dict[str, LoopCall[Iterable[T] | None]] = {}
+        """Empty, or the pending request for the next page under the key "page".
+
+        The request is kept after a `KeyboardInterrupt`, so that no items are lost if the iteration
+        continues.
+        """
+        self._original: AsyncIterator[T] | None = original
+        self._thread = thread
+        self._items: Iterator[T] = iter(())
+
+    def __next__(self) -> T:
+        while True:
+            items = self._items
+            for item in items:  # no call before `return`: a signal could lose the item
+                return item
+            self._fetch_page(items)
+
+    def _fetch_page(self, exhausted: Iterator[T]) -> None:
+        """Fetch the page after `exhausted`. Several threads may wait for the same fetch."""
+        original = self._original
+        if original is None:
+            raise StopIteration
+        fetch = self._thread.call(functools.partial(_next_page, original))
+        pending = self._pending.setdefault("page", fetch)  # atomic across threads
+        if self._items is not exhausted:  # another thread has installed a page, so read that first
+            return
+        self._thread.wait(pending)
+        page = pending.answer()
+        if page is None:
+            raise StopIteration
+        items = iter(page)
+        # Only the first waiting thread installs the page. There are no calls from here on, because
+        # a signal could interrupt them and lose the page.
+        if "page" in self._pending and self._pending["page"] is pending:
+            self._items = items
+            del self._pending["page"]
+
+    def close(self) -> None:
+        self._items = iter(())
+        self._original = None
+        self._cancel_fetch()
+
+    def __del__(self) -> None:
+        self._cancel_fetch()
+
+    def _cancel_fetch(self) -> None:
+        for pending in self._pending.values():
+            if not pending.is_over:
+                self._thread.post(pending.abandon)
+
+
+async def _next_page(iterator: AsyncIterator[T]) -> Iterable[T] | None:
+    if isinstance(iterator, Paged):
+        async for page in iterator.pages:
+            return cast("Iterable[T]", page)
+    else:
+        async for item in iterator:
+            return (item,)
+    return None
