@@ -1,7 +1,6 @@
 """The internal client and the shared state of recipes."""
 
 import asyncio
-from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from kvorum._io.caller import Caller
@@ -9,11 +8,9 @@ from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_keeper import LeaseKeeper
 from kvorum._operations import RecipeKey
 from kvorum._recipes.locks.hold import Holds
+from kvorum._recipes.queues.schedule import Schedules
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes, Item
-
-if TYPE_CHECKING:
-    from kvorum._recipes.queues.schedule import Schedule
 
 TURN_MARGIN_SECONDS_MAX = 0.1
 
@@ -81,8 +78,7 @@ class RecipeClient(KeyValue):
         """
         self.failed_tries: dict[bytes, float] = {}
         """When a non-blocking acquisition last failed, by the lock's key prefix."""
-        self.schedules: dict[bytes, Schedule] = {}
-        """The delayed jobs of the queues in use, by key prefix."""
+        self.schedules = Schedules(caller)
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
         return recipe_prefix(kind, name, self.caller.name_prefix)

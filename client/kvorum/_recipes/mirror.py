@@ -7,9 +7,9 @@ from typing import Any
 
 from kvorum._core.results import RANGE
 from kvorum._errors import Compacted, DeadlineExceeded, Unavailable
+from kvorum._kv.key_value import KeyValue
 from kvorum._kv.watch import Watch
 from kvorum._operations import RecipeKey, prefix_end
-from kvorum._recipes.client import RecipeClient
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import Query
 
@@ -25,7 +25,7 @@ class Mirror(dict[bytes, bytes]):
 
 
 async def read_state(
-    client: RecipeClient,
+    client: KeyValue,
     prefix: RecipeKey,
     *,
     limit: int = 0,
@@ -42,13 +42,13 @@ async def read_state(
 
 
 async def _read(
-    client: RecipeClient,
+    client: KeyValue,
     prefix: RecipeKey,
     limit: int,
     timeout: Duration | None,
     ignores_locks: bool,
 ) -> Mirror:
-    caller = client.caller
+    caller = client._caller
     table, timeout = await caller.connect("scan", timeout)
     route = caller.route(table, prefix)
     mirror = Mirror()
@@ -71,7 +71,7 @@ async def _read(
 
 
 async def mirrored(
-    client: RecipeClient,
+    client: KeyValue,
     prefix: RecipeKey,
     *,
     limit: int = 0,
@@ -112,16 +112,14 @@ async def mirrored(
         mirror = await _reread(client, prefix, limit, ignores_locks)
 
 
-def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
+def _watch(client: KeyValue, start: bytes, end: bytes, **options: Any) -> Watch:
     watch = client.watch(start=RecipeKey(start), end=RecipeKey(end), **options)
     # A node that lags behind its leader would delay the waiter.
     watch.checks_silence = True
     return watch
 
 
-async def _reread(
-    client: RecipeClient, prefix: RecipeKey, limit: int, ignores_locks: bool
-) -> Mirror:
+async def _reread(client: KeyValue, prefix: RecipeKey, limit: int, ignores_locks: bool) -> Mirror:
     """Read the keys under `prefix` again, and retry during outages such as leader elections."""
     while True:
         with suppress(Unavailable, DeadlineExceeded):
@@ -130,7 +128,7 @@ async def _reread(
 
 
 async def until_deleted(
-    client: RecipeClient, first: bytes, last: bytes, revision: int, *, count: int = 1
+    client: KeyValue, first: bytes, last: bytes, revision: int, *, count: int = 1
 ) -> bool:
     """Wait for `count` deletions in `[first, last]` after `revision`, and return True.
 
@@ -147,7 +145,7 @@ async def until_deleted(
     return False
 
 
-async def until_handover(client: RecipeClient, ahead: bytes, own: bytes, revision: int) -> bool:
+async def until_handover(client: KeyValue, ahead: bytes, own: bytes, revision: int) -> bool:
     """Wait until one of the adjacent keys `ahead` and `own` is deleted after `revision`.
 
     Return whether the lock was handed over to the waiter with the key `own`, which the holder
@@ -164,7 +162,7 @@ async def until_handover(client: RecipeClient, ahead: bytes, own: bytes, revisio
     return False
 
 
-async def until_put(client: RecipeClient, start: bytes, end: bytes, revision: int) -> None:
+async def until_put(client: KeyValue, start: bytes, end: bytes, revision: int) -> None:
     """Wait for a put in `[start, end)` after `revision`, or until that history is compacted."""
     with suppress(Compacted):
         async with _watch(client, start, end, from_revision=revision + 1, only="put") as watch:

@@ -1,1 +1,12 @@
-"""Job queues, with retries and delayed jobs."""
+"""FIFO job queues with at-least-once delivery, retries and delayed jobs.
+
+Module        Subject
+queue         The public class `Queue`.
+keys          The keys of a job in each state. Read this module first.
+job           The context manager that `Queue.take` returns.
+deliveries    The start and the end of a delivery.
+claims        The assignment of free jobs to consumers.
+timer         The timeout of `Queue.take`.
+schedule      The move of delayed jobs into the line when they are due.
+repair        Listing, removing and retrying jobs.
+"""

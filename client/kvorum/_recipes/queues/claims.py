@@ -1,6 +1,6 @@
 """Give each free job of a queue to one consumer.
 
-A waiting consumer *registers* by adding a key to the line (see `keys`). Jobs and registered
+A waiting consumer *registers* by adding a key to the line (see `queues.keys`). Jobs and registered
 consumers are both ordered by arrival, and the k-th consumer gets the k-th free job. Every consumer
 sees both lists, so consumers that register together claim different jobs. A consumer that finds
 free jobs and no waiting consumer claims a job without registering, which is a *direct claim*.
@@ -24,7 +24,7 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, send_grant, while_held
 from kvorum._recipes.mirror import mirrored, read_state, until_deleted
 from kvorum._recipes.queues.keys import DIGITS, Keys, match
-from kvorum._recipes.queues.schedule import FIRST_READ_SHARE, Schedule
+from kvorum._recipes.queues.schedule import FIRST_READ_SHARE
 from kvorum._recipes.queues.timer import TakeTimer
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
@@ -73,7 +73,7 @@ class Claims:
     async def claim(self, timer: TakeTimer) -> Taken | None:
         """Claim a job, and leave `timer` paused. Return None if the lease is lost."""
         timer.resume()
-        schedule = Schedule.of(self._client, self._keys)
+        schedule = self._client.schedules.of(self._keys)
         await schedule.check()
         taken = await self._take_directly(timer) if self._expects_free_job else None
         if taken is None:
@@ -263,7 +263,7 @@ class Claims:
         timeout = client.caller.seconds(None)
         seconds = min(FIRST_READ_SHARE * timeout + 2 * round_trip, timeout)
         # Check the schedule first, because the reads miss a job that enters the line after them.
-        is_moving = Schedule.of(client, keys).may_have_due_jobs(waiting_since)
+        is_moving = client.schedules.of(keys).may_have_due_jobs(waiting_since)
         # This range is above all job ids, so it has no keys. A transaction that is adding a job
         # locks the range, and the read then fails with `Locked`.
         query = Query()

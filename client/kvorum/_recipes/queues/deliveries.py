@@ -21,7 +21,7 @@ from kvorum._operations import Delete, Increment, Operation, as_timeout, write_o
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.queues.claims import Claims, Taken
 from kvorum._recipes.queues.keys import Keys
-from kvorum._recipes.queues.schedule import Schedule, leader_time_ms
+from kvorum._recipes.queues.schedule import leader_time_ms
 from kvorum._recipes.queues.timer import TakeTimer
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Compare, TxnResult
@@ -148,7 +148,7 @@ class Deliveries:
                     return
             if changes := await self._after(taken, error):
                 await self._end(taken, changes)
-                Schedule.of(self.client, self.keys).invalidate()
+                self.client.schedules.of(self.keys).invalidate()
 
     async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
         """Return the changes to a job after `error`; none if the job just becomes free."""
@@ -159,7 +159,7 @@ class Deliveries:
             return []
         jitter = 1 + JITTER_SHARE * self.client.caller.environment.randomness.random()
         pause_ms = round(policy.pause_ms(taken.deliveries) * jitter)
-        now_ms = await leader_time_ms(self.client, self.keys, None)
+        now_ms = await leader_time_ms(self.client.caller, self.keys, None)
         return self.keys.delay(taken.job, now_ms + pause_ms, _text_of(error))
 
     def _uncount(self, job: bytes, lease: int, deliveries: int) -> asyncio.Future[TxnResult] | None:

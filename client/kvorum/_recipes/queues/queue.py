@@ -1,9 +1,4 @@
-"""FIFO job queues with at-least-once delivery.
-
-`keys` defines how jobs are stored. `job`, `deliveries`, `claims` and `timer`
-implement `Queue.take`. `schedule` makes delayed jobs available when they are due, and
-`repair` lists, removes and retries jobs.
-"""
+"""The public class `Queue`, and its twin."""
 
 from collections.abc import AsyncIterator, Iterable, Iterator
 from functools import partial
@@ -22,7 +17,7 @@ from kvorum._recipes.queues.deliveries import Deliveries, RetryPolicy, check_lev
 from kvorum._recipes.queues.job import BlockingJob, Job
 from kvorum._recipes.queues.keys import Keys, digits_of
 from kvorum._recipes.queues.repair import JobInfo, JobState, QueueCounts, Repair, check_state
-from kvorum._recipes.queues.schedule import Schedule, leader_time_ms
+from kvorum._recipes.queues.schedule import leader_time_ms
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Put, TxnResult
 
@@ -102,7 +97,7 @@ class Queue:
         route = caller.route(table, self._keys.job)
         response = await caller.finish(self._start_put(route, due_ms, timeout, content))
         if due_ms is not None:
-            Schedule.of(self._client, self._keys).invalidate()
+            self._client.schedules.of(self._keys).invalidate()
         return response.revision
 
     async def put_many(
@@ -142,7 +137,7 @@ class Queue:
         for batch in _batches(contents):
             responses += await caller.finish_each(start, batch, has_written=bool(responses))
         if due_ms is not None:
-            Schedule.of(self._client, self._keys).invalidate()
+            self._client.schedules.of(self._keys).invalidate()
         return [response.revision for response in responses]
 
     async def _due_ms(self, delay: Duration, timeout: Duration | None) -> int | None:
@@ -322,7 +317,7 @@ class Queue:
     async def _now_ms(self, timeout: Duration | None) -> int:
         """Return the time from which the delay of a new job counts."""
         await check_level(self._client, "delayed jobs", "put", timeout)
-        return await leader_time_ms(self._client, self._keys, timeout)
+        return await leader_time_ms(self._client.caller, self._keys, timeout)
 
     def _appends(self, value: bytes, due_ms: int | None) -> list[Put]:
         return self._keys.appends(value, due_ms)

@@ -1,4 +1,4 @@
-"""Move delayed jobs into the line of their queue (see `keys`) when they are due.
+"""Move delayed jobs into the line of their queue (see `queues.keys`) when they are due.
 
 Consumers do this, so the cluster needs no scheduler. A take first checks for due jobs, unless its
 client has just done so. While takes are waiting, one task of their client sleeps until the earliest
@@ -16,8 +16,9 @@ from contextvars import Context
 
 from kvorum._core.results import RANGE, TIME, TXN
 from kvorum._errors import KvorumError, LimitExceeded
+from kvorum._io.caller import Caller
+from kvorum._kv.key_value import KeyValue
 from kvorum._operations import Field, Txn, prefix_end, write_txn
-from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.mirror import until_put
 from kvorum._recipes.queues.keys import DIGITS, Keys
 from kvorum._types import Duration, ScanResult
@@ -45,8 +46,8 @@ SCHEDULES_MAX = 1024
 class Schedule:
     """One client's view of the delayed jobs of one queue."""
 
-    def __init__(self, client: RecipeClient, keys: Keys) -> None:
-        self._client = client
+    def __init__(self, caller: Caller, keys: Keys) -> None:
+        self._caller = caller
         self._keys = keys
         self._check: asyncio.Task[None] | None = None
         self._started_at = -math.inf
@@ -61,17 +62,6 @@ class Schedule:
         self._due_at = math.inf
         """When that job is due, on the client's clock."""
 
-    @staticmethod
-    def of(client: RecipeClient, keys: Keys) -> "Schedule":
-        """Return the schedule that all `Queue` objects of `client` with these `keys` share."""
-        schedules = client.schedules
-        if keys.later not in schedules:
-            if len(schedules) >= SCHEDULES_MAX:
-                for idle in [prefix for prefix in schedules if not schedules[prefix]._waiters]:
-                    del schedules[idle]
-            schedules[keys.later] = Schedule(client, keys)
-        return schedules[keys.later]
-
     def invalidate(self) -> None:
         """Make the next take check for due jobs, because this client has delayed a job."""
         self._checked_at = -math.inf
@@ -83,7 +73,7 @@ class Schedule:
         return is_checking or self._due_at <= self._now()
 
     def _now(self) -> float:
-        return self._client.leases.now()
+        return self._caller.environment.clock()
 
     def _seconds_until_check(self) -> float:
         return min(self._checked_at + CHECK_SECONDS, self._due_at) - self._now()
@@ -95,7 +85,7 @@ class Schedule:
         already in the line.
         """
         if check := self._current_check():
-            patience = FIRST_READ_SHARE * self._client.caller.seconds(None)
+            patience = FIRST_READ_SHARE * self._caller.seconds(None)
             if (seconds := self._started_at + patience - self._now()) > 0:
                 await asyncio.wait([check], timeout=seconds)
 
@@ -114,7 +104,7 @@ class Schedule:
         except KvorumError as error:
             self._revision = 0
             self._due_at = math.inf
-            log = self._client.caller.environment.log
+            log = self._caller.environment.log
             log.info("could not check a queue for delayed jobs: %s", type(error).__name__)
         self._checked_at = self._now()
 
@@ -125,7 +115,7 @@ class Schedule:
         earliest = None
         due_at = math.inf
         if scheduled:
-            now_ms = await leader_time_ms(self._client, self._keys, None)
+            now_ms = await leader_time_ms(self._caller, self._keys, None)
             for key in scheduled:
                 due_time = key.removeprefix(self._keys.later)[:DIGITS]
                 remaining_ms = int(due_time, 16) - now_ms
@@ -147,7 +137,7 @@ class Schedule:
         self._due_at = due_at
 
     async def _read(self) -> ScanResult:
-        caller = self._client.caller
+        caller = self._caller
         later = self._keys.later
         query = Query()
         query.range.key, query.range.range_end = later, prefix_end(later)
@@ -168,7 +158,7 @@ class Schedule:
         batch = CommandBatch()
         write_txn(batch.submissions.add().txn, Txn(when=exist, then=moves))
         try:
-            response = await self._client.caller.command_on(keys.job, batch, TXN, None)
+            response = await self._caller.command_on(keys.job, batch, TXN, None)
         except LimitExceeded:
             if len(due) == 1:
                 raise
@@ -218,7 +208,24 @@ class Schedule:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 end = self._earliest or prefix_end(later)
-                await until_put(self._client, later, end, self._revision)
+                await until_put(KeyValue(self._caller), later, end, self._revision)
+
+
+class Schedules:
+    """The schedules of one client. `Queue` objects with the same name share a schedule."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self._by_prefix: dict[bytes, Schedule] = {}
+
+    def of(self, keys: Keys) -> Schedule:
+        schedules = self._by_prefix
+        if keys.later not in schedules:
+            if len(schedules) >= SCHEDULES_MAX:
+                for idle in [prefix for prefix in schedules if not schedules[prefix]._waiters]:
+                    del schedules[idle]
+            schedules[keys.later] = Schedule(self._caller, keys)
+        return schedules[keys.later]
 
 
 def _is_running(task: asyncio.Task[None] | None) -> bool:
@@ -226,8 +233,7 @@ def _is_running(task: asyncio.Task[None] | None) -> bool:
     return task is not None and not task.done() and task.get_loop() is asyncio.get_running_loop()
 
 
-async def leader_time_ms(client: RecipeClient, keys: Keys, timeout: Duration | None) -> int:
-    caller = client.caller
+async def leader_time_ms(caller: Caller, keys: Keys, timeout: Duration | None) -> int:
     query = Query()
     query.time.key = keys.later
     route = caller.route(await caller.table("put", timeout), keys.later)

@@ -1,4 +1,4 @@
-"""The timeout of `Queue.take` (see `claims`).
+"""The timeout of `Queue.take` (see `queues.claims`).
 
 Like `wait_timeout`, the timer starts only when the take has to wait. It differs in two ways:
 
