@@ -51,7 +51,8 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
   $(addprefix tests/integration/,cli/test_cli.py client/test_client.py \
     cluster/test_discovery.py cluster/test_faults.py cluster/test_smoke.py \
     coordination/test_counters.py coordination/test_elections.py coordination/test_locks.py \
-    coordination/test_queues.py recovery/test_backup.py recovery/test_repair.py security/test_tls.py)
+    coordination/queues/test_delivery.py recovery/test_backup.py recovery/test_repair.py \
+    security/test_tls.py)
 # These tests depend on the internals of asyncio and of the standard library.
 VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/test_closed_connections.py \
   tests/integration/coordination/test_lock_owners.py tests/integration/coordination/test_transaction_threads.py
