@@ -10,7 +10,8 @@ Some methods accept either an async object or its twin as an argument, for examp
 twin runs in the calling thread, not in the event loop.
 
 `wrappers` derives the methods of twins, `forks` selects the twin that runs a call in a forked
-child, `exits` implements `with` blocks, and `iterators` implements `for` loops.
+child, `exits` implements `with` blocks, and `iterators` implements `for` loops. The comments about
+signals rely on "Signal safety" in docs/develop/design.md.
 """
 
 from kvorum._blocking.exits import BlockingContext, Owned, Reopening

@@ -1,8 +1,8 @@
 """The client's logger, which keeps a blocked log handler from blocking a `Client`.
 
-A signal can arrive while the application holds a lock that logging needs: that of a log handler,
-of a stream such as `sys.stderr`, or of the `logging` module. The signal handler may then wait for a
-`Client`, whose event loop therefore runs log handlers in another thread.
+The client's event loop runs log handlers in another thread, because interrupted code may hold the
+lock of a log handler, of a stream such as `sys.stderr`, or of the `logging` module (see
+"Signal safety" in docs/develop/design.md).
 """
 
 import asyncio

@@ -3,13 +3,8 @@
 The application's thread submits a coroutine to this event loop and waits for the result. A
 `LoopCall` object represents one such submission.
 
-A signal handler can raise an exception in the application's thread at almost any point, even when
-the result is already available. Examples are Ctrl-C, an alarm and a task queue's soft time limit.
-The thread then cannot know whether its last request to start or abandon a `LoopCall` was delivered.
-These requests are therefore idempotent.
-
-This module uses no locks, because a signal handler may use the client that it interrupted, which
-would deadlock.
+The requests to start or abandon a `LoopCall` must be idempotent, and this module must use no locks
+(see "Signal safety" in docs/develop/design.md).
 """
 
 import asyncio
