@@ -50,12 +50,14 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
     multigroup/test_replica_manager.py storage/test_snapshot_install.py storage/test_wal.py) \
   $(addprefix tests/integration/,cli/test_cli.py client/test_client.py \
     cluster/test_discovery.py cluster/test_faults.py cluster/test_smoke.py \
-    coordination/test_counters.py coordination/test_elections.py coordination/test_locks.py \
+    coordination/test_counters.py coordination/locks/test_elections.py coordination/locks/test_exclusion.py \
     coordination/queues/test_delivery.py recovery/test_backup.py recovery/test_repair.py \
     security/test_tls.py)
 # These tests depend on the internals of asyncio and of the standard library.
 VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/test_closed_connections.py \
-  tests/integration/coordination/test_lock_owners.py tests/integration/coordination/test_transaction_threads.py
+  $(addprefix tests/integration/coordination/locks/test_,admission.py ambiguous_calls.py blocks.py contexts.py \
+    decorators.py executors.py release_in_block.py tokens.py) \
+  tests/integration/coordination/test_transaction_threads.py
 
 WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 ARGS      ?=
@@ -253,7 +255,8 @@ oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies t
 .PHONY: newest
 newest: ## Run the quick tests, and those that depend on Python's version, on NEWEST_PYTHON=python3.14
 	@$(MAKE) --no-print-directory test VENV=$(NEWEST_VENV) PYTHONS=$(NEWEST_PYTHON) MORE_TESTS="$(VERSION_TESTS)"
-	@$(NEWEST_VENV)/bin/pytest --numprocesses auto $(SCENARIOS)/test_lock_holds.py $(ARGS)
+	@$(NEWEST_VENV)/bin/pytest --numprocesses auto $(addprefix $(SCENARIOS)/locks/test_,contexts.py \
+	  periodic_jobs.py release_in_block.py targets.py) $(ARGS)
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing

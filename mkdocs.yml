@@ -72,6 +72,7 @@ nav:
           - reference/sdk/administration.md
       - reference/cli.md
       - reference/errors.md
+      - reference/locks.md
       - reference/etcd.md
       - reference/wire.md
       - reference/storage.md

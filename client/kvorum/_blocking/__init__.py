@@ -14,7 +14,7 @@ child, `exits` implements `with` blocks, and `iterators` implements `for` loops.
 signals rely on "Signal safety" in docs/develop/design.md.
 """
 
-from kvorum._blocking.exits import BlockingContext, Owned, Reopening
+from kvorum._blocking.exits import BlockingContext, Reopening
 from kvorum._blocking.iterators import BlockingIterator, iterating
 from kvorum._blocking.wrappers import (
     Blocking,
@@ -34,7 +34,6 @@ __all__ = [
     "BlockingContext",
     "BlockingEvent",
     "BlockingIterator",
-    "Owned",
     "Reopening",
     "acquiring",
     "asynchronous",

@@ -7,7 +7,6 @@ import weakref
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from copy import copy as shallow_copy
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
@@ -119,6 +118,7 @@ class BlockingContext(Blocking[C_co]):
         if block is None or not block.is_entering(self):
             block = _Block(self)  # entered without a `with` statement
 
+        is_statement = block.dropped is not None
         local = self._activate()
 
         def leave() -> Coroutine[Any, Any, bool | None]:
@@ -127,13 +127,14 @@ class BlockingContext(Blocking[C_co]):
         async def enter(original: AbstractAsyncContextManager[Any]) -> Self:
             # Like `async with`, look up the exit first: a transaction identifies its blocks by
             # that lookup. A `Reopening` twin may exit another async object after a fork.
-            is_bound = block.dropped is not None and not isinstance(self, Reopening)
+            is_bound = is_statement and not isinstance(self, Reopening)
             aexit = original.__aexit__ if is_bound else None
             entered = await original.__aenter__()
             block.aexit = aexit
             return self._target(entered, local._thread)
 
-        result = local._thread.run(local._bind(enter, (), {}, acquires=True), leave)
+        call = local._acquisition(local._bind(enter, (), {}), is_statement=is_statement)
+        result = local._thread.run(call, leave)
         block.has_entered = True  # no calls after this point: a signal could interrupt them
         return result
 
@@ -149,30 +150,6 @@ class BlockingContext(Blocking[C_co]):
 
     else:
         __exit__ = _Exit()
-
-
-class Owned(BlockingContext[C_co]):
-    """The base class of the twins of locks. The copy that a block returns equals its original."""
-
-    _has_owner = True
-    _source: Self | None = None
-    """The twin that this one is a copy of."""
-
-    def _target(self, entered: Any, thread: LoopThread) -> Self:
-        twin = shallow_copy(self)  # keeps the attributes that the application has set
-        Blocking.__init__(twin, entered, thread)
-        twin._remake = self._remake
-        twin._source = self._source or self
-        return twin
-
-    def __eq__(self, other: object) -> bool:
-        # The async objects cannot be compared instead, because a forked child has its own.
-        if not isinstance(other, Owned):
-            return NotImplemented
-        return self is other or self._source is other or other._source is self
-
-    def __hash__(self) -> int:
-        return id(self._source or self)
 
 
 class Reopening(BlockingContext[C_co]):

@@ -10,7 +10,6 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast
 from kvorum._blocking.forks import Forkable
 from kvorum._errors import ClientClosed, KvorumError
 from kvorum._io.loop_thread import LoopThread, in_caller
-from kvorum._io.owner import Owner
 from kvorum._operations import as_seconds
 from kvorum._types import Duration
 
@@ -26,37 +25,22 @@ W = TypeVar("W")
 class Blocking(Forkable, Generic[A_co]):
     """The base class of twins."""
 
-    _has_owner = False
-    """Whether the object is a lock or leadership, which belongs to its caller (see `_io.owner`)."""
-
     def __init__(self, original: A_co, thread: LoopThread) -> None:
+        self._original = original  # first, so that `pickle` raises the error of its `Caller`
         super().__init__(thread)
-        self._original = original
 
     def __repr__(self) -> str:
         return f"<blocking {self._holder()._original!r}>"
 
     def _bind(
-        self,
-        method: Callable[..., T],
-        args: Iterable[object],
-        kwargs: dict[str, Any],
-        *,
-        acquires: bool = False,
+        self, method: Callable[..., T], args: Iterable[object], kwargs: dict[str, Any]
     ) -> Callable[[], T]:
-        """Return a call of the async object's `method`, for the event loop's thread. With
-        `acquires`, record the caller as the owner of the lock.
-        """
-        call = functools.partial(method, self._original, *args, **kwargs)
-        # Only the methods of locks and calls with `holding=` need to know their caller.
-        if not self._has_owner and "holding" not in kwargs:
-            return call
-        # The loop's thread cannot see the caller's stack, and gets only a copy of its context.
-        # The owner is recorded before the acquisition, so no signal can leave a hold unrecorded.
-        owner = Owner()
-        if acquires:
-            owner.record()
-        return functools.partial(owner.run, call)
+        """Return a call of the async object's `method`, for the event loop's thread."""
+        return functools.partial(method, self._original, *args, **kwargs)
+
+    def _acquisition(self, call: Callable[[], T], *, is_statement: bool) -> Callable[[], T]:
+        """Prepare `call`, which acquires or enters the object. A lock records its caller here."""
+        return call
 
 
 def asynchronous(given: A | Blocking[A]) -> A:
@@ -93,7 +77,7 @@ def derive(
         given = [_for_loop(value) for value in args]
         named = {key: _for_loop(value) for key, value in kwargs.items()}
         local = self._activate() if acquires else self._local()
-        return run(local, local._bind(method, given, named, acquires=acquires))
+        return run(local, local._bind(method, given, named))
 
     return functools.update_wrapper(call, method)
 
@@ -125,7 +109,8 @@ def acquiring(
     """
 
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
-        return self._thread.run(call, functools.partial(release, self._original))
+        acquire = self._acquisition(call, is_statement=False)
+        return self._thread.run(acquire, functools.partial(release, self._original))
 
     derived: Method[A, P, T] = derive(method, run, acquires=True)
     return derived

@@ -163,18 +163,18 @@ class LeaseKeeper:
         return revoking
 
     def forget(self, kept_lease: KeptAliveLease) -> None:
-        """Stop renewing a lease that its holder has already revoked."""
+        """Stop renewing a lease without revoking it."""
         self._renewals.drop(kept_lease)
 
     async def give_up(self, *kept_leases: KeptAliveLease) -> list[int]:
         """Revoke the leases, and wait until that finishes or they have expired. Cancelling the wait
         does not cancel the revocations. Return the groups that are still deleting keys.
         """
-        seconds = max(map(self.remaining, kept_leases), default=0.0)
+        seconds = max((one.expires_at for one in kept_leases), default=0.0) - self.now()
         revoking = self.drop(kept_leases)
         if not revoking:
             return []
-        await asyncio.wait(revoking, timeout=seconds)
+        await asyncio.wait(revoking, timeout=max(seconds, 0.0))
         deleting = []
         for future, kept_lease in revoking.items():
             if not future.done() or future.cancelled():

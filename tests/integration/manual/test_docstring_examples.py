@@ -42,6 +42,7 @@ PAGES = (
     "docs/guide/undo.md",
     "docs/guide/values.md",
     "docs/reference/errors.md",
+    "docs/reference/locks.md",
 )
 """Documents whose Python blocks run as examples, with the default endpoints replaced.
 

@@ -12,7 +12,6 @@ from functools import partial
 from kvorum._blocking import (
     Blocking,
     BlockingEvent,
-    Owned,
     acquiring,
     attribute,
     blocking,
@@ -26,6 +25,7 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import participant
 from kvorum._recipes.locks.decorator import decorate_blocking
 from kvorum._recipes.locks.lock import Lock
+from kvorum._recipes.locks.twins import Owned
 from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._types import Bytes, Duration, Participant

@@ -18,8 +18,8 @@ from kvorum._errors import (
     UnknownOutcome,
 )
 from kvorum._io.logger import LOGGER
-from kvorum._io.owner import Owner
 from kvorum._recipes.locks.election import Election, Leadership
+from kvorum._recipes.locks.owner import Owner
 from kvorum._types import Bytes
 
 T = TypeVar("T")

@@ -1,0 +1,1 @@
+"""Tests of locks, semaphores and elections against real nodes."""

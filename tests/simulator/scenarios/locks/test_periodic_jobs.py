@@ -1,0 +1,82 @@
+"""Jobs that keep a lock between their runs, and do not release it after a loss."""
+
+import asyncio
+
+import pytest
+
+from tests.simulator.scenarios.locks.callers import lose, unrelated
+from tests.simulator.scenarios.process_cluster import run_client
+
+
+def test_job_that_tries_the_lock_leaves_it_free_after_an_unreleased_loss():
+    async def program(kv):
+        lock = kv.lock("job")
+
+        async def run():
+            return lock.held or await lock.try_acquire()
+
+        assert await unrelated(run())
+        await lose(kv, lock)
+        with pytest.warns(UserWarning, match="lost but not released"):
+            assert not await unrelated(run())
+        assert not await lock.locked()
+        await lock.release()
+        assert await unrelated(run())
+        assert lock.held
+        await lock.release()
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_owner_running"),
+    [({"blocking": False}, True), ({"timeout": 1}, False), ({"timeout": 1}, True)],
+)
+def test_job_does_not_keep_a_lock_that_its_later_runs_cannot_see(options, is_owner_running):
+    async def program(kv):
+        lock = kv.lock("job", ttl=5)
+
+        async def run():
+            return lock.held or await lock.acquire(**options)
+
+        assert await (run() if is_owner_running else unrelated(run()))
+        await lose(kv, lock)
+        assert await asyncio.create_task(run())
+        with pytest.warns(UserWarning, match="lost but not released"):
+            assert not await asyncio.create_task(run())
+        async with kv.lock("job", timeout=6):
+            pass
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("reads_held", [False, True])
+def test_reading_held_neither_delays_an_acquisition_nor_ends_another(reads_held):
+    async def program(kv):
+        lock = kv.lock("job")
+
+        async def request():
+            return (reads_held and lock.held) or await lock.acquire(timeout=1)
+
+        hung = await unrelated(lock.acquire())
+        await lose(kv, lock)
+        await lock.release(await unrelated(request()))
+        running = await unrelated(lock.acquire())
+        assert not await unrelated(request())
+        await asyncio.sleep(20)
+        assert (await lock.holder()).token == running
+        await lock.release(running)
+        await lock.release(hung)
+
+    run_client(program, partitions=1)
+
+
+def test_try_after_an_unnoticed_break_leaves_the_lock_free():
+    async def program(kv):
+        lock = kv.lock("job")
+        await kv.break_lock("job", token=await unrelated(lock.acquire()))
+        assert not await unrelated(lock.try_acquire())
+        assert not await lock.locked()
+        await lock.release()
+
+    run_client(program, partitions=1)
