@@ -110,7 +110,7 @@ class Counter:
         deadline = loop.time() + timeout
         remaining = timeout
         while True:
-            await self._lock._acquire(timeout=remaining, is_statement=True)
+            await self._lock._acquire(timeout=remaining, needs_origin=False)
             try:
                 # Under overload, each holder gets the lock at its deadline, and must still succeed.
                 remaining = max(deadline - loop.time(), min(timeout, LAST_CHECK_SECONDS))

@@ -214,6 +214,9 @@ class Holds:
         excess = [self._disowned.popleft() for _ in range(len(self._disowned) - DISOWNED_MAX)]
         return [hold for hold in excess if not hold.is_released]
 
+    def has_any(self, prefix: bytes) -> bool:
+        return prefix in self._by_prefix
+
     def under(self, prefix: bytes) -> list[Hold]:
         return list(self._by_prefix.get(prefix, {}).values())
 

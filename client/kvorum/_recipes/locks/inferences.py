@@ -134,6 +134,9 @@ class Inferences:
         generator = _generator(_calling_frames())
         return [] if generator is None else list(generators.get(generator, ()))
 
+    def has_generator(self, hold: Hold) -> bool:
+        return self._origins.get(hold, UNKNOWN).generator is not None
+
     # --- 2. Exit stack ---
 
     def block_of_stack(self, blocks: list[Block]) -> Block | None:
@@ -154,7 +157,7 @@ class Inferences:
 
     def has_left_with_generator(self, hold: Hold) -> bool:
         """Return whether `hold` has left its pool's thread together with a generator."""
-        return self._origins.get(hold, UNKNOWN).generator is not None and self.has_left_pool(hold)
+        return self.has_generator(hold) and self.has_left_pool(hold)
 
     def is_misleading(self, hold: Hold) -> bool:
         """Return whether a call in the context of `hold` may be made for another holder."""
@@ -240,8 +243,7 @@ class Inferences:
         if lock.ambiguous_releases:  # the earlier hold may have been released
             return False
         for hold in lock.awaiting_release():
-            is_in_generator = self._origins.get(hold, UNKNOWN).generator is not None
-            if hold.is_disowned or is_in_generator:
+            if hold.is_disowned or self.has_generator(hold):
                 continue
             # An exclusive lock is either still taken, or was broken since its last renewal.
             is_lost_or_taken = is_exclusive or not hold.is_valid

@@ -297,19 +297,20 @@ class Lock:
         blocking: bool = True,
         timeout: Duration | None = None,
         is_block: bool = False,
-        is_statement: bool = False,
+        needs_origin: bool = True,
     ) -> Hold | None:
-        """Return a new hold, or None if the caller would have to wait and `blocking` is false."""
+        """Return a new hold, or None if the caller would have to wait and `blocking` is false.
+
+        `needs_origin` is false if the rules suffice to find the hold (see `inferences`).
+        """
         self._client.caller.connections.check_process()
-        caller, origin = Request.of_caller(is_statement=is_statement)
+        caller, origin = Request.of_caller(needs_origin=needs_origin)
         inferences = self._client.inferences
         is_next_run = not is_block and inferences.is_next_run(caller, self._state)
         contender = None
         try:
-            outer = self._reentered(caller)
-            if outer is not None:
-                contender = outer.contender
-            else:
+            contender = self._reenter(caller)
+            if contender is None:
                 if is_next_run:
                     self._give_up_hidden_holds()
                 contender = await (self._wait(caller, timeout) if blocking else self._try())
@@ -321,8 +322,7 @@ class Lock:
                     inferences.withdraw_offer(block)
         if contender is None:
             return None
-        guard = outer.guard if outer else self._guard_for(contender)
-        hold = Hold(self._state, contender, caller, guard)
+        hold = Hold(self._state, contender, caller, self._guard_for(contender))
         contender.depth += 1
         if self._state.holds:  # only then can a block be running
             self._continue_block(hold, is_block=is_block)
@@ -336,13 +336,13 @@ class Lock:
             self._end(disowned)
         return hold
 
-    def _reentered(self, caller: Owner) -> Hold | None:
-        """Return the hold of `caller` that this acquisition re-enters, if there is one."""
+    def _reenter(self, caller: Owner) -> Contender | None:
+        """Return the contender of the caller's hold if that can be re-entered."""
         outer = self._ownership.own_under(self._queue.prefix, caller, reentrant=self._reentrant)
         if outer is None or outer.is_disowned:
             return None
         if outer.is_valid:
-            return outer if self._reentrant else None
+            return outer.contender if self._reentrant else None
         # A new token would let the code under the lost hold continue unnoticed. After an ambiguous
         # release, however, that code may have ended.
         is_same_lock = self._reentrant or outer.lock is self._state
@@ -416,8 +416,12 @@ class Lock:
         return await self._queue.first(ttl_ms=self._ttl_ms, value=label, begin=begin, timer=timer)
 
     def _guard_for(self, holder: Contender) -> LossGuard:
-        """Count a new acquisition, and return the guard that reports its loss."""
+        """Return the outer hold's guard for a re-entry, or set up a guard for a new acquisition."""
         state = self._state
+        if holder.depth:
+            for outer in state.unreleased():
+                if outer.contender is holder:
+                    return outer.guard
         state.acquisitions += 1
         if state.holds and self._is_exclusive():
             # Earlier holds are lost, even if no renewal has shown that.
@@ -543,10 +547,10 @@ class Lock:
 
     async def __aenter__(self) -> Self:
         statement = self._blocks.take()
-        is_statement = statement is not None
-        hold = await self._acquire(timeout=self._timeout, is_block=True, is_statement=is_statement)
+        is_manual = statement is None
+        hold = await self._acquire(timeout=self._timeout, is_block=True, needs_origin=is_manual)
         assert hold is not None, "a blocking acquisition succeeds or raises"
-        block = Block(hold, Loss(self._client.leases.resume), is_manual=not is_statement)
+        block = Block(hold, Loss(self._client.leases.resume), is_manual=is_manual)
         if statement is not None:
             statement.block = block
         target = object.__new__(type(self))

@@ -1,4 +1,4 @@
-"""Who owns a lock.
+"""The rules of lock ownership.
 
 A *hold* is one acquisition. Threads and tasks can share a `Lock` object, so it can have several
 holds: permits, read locks, re-entries, and lost holds whose code is still running. The first rule
@@ -38,7 +38,7 @@ REMEDY = "keep the token that acquire() returns, and call release(token)"
 
 
 class _Related(NamedTuple):
-    """The holds that rule 3 offers to one caller, oldest first."""
+    """The holds that rule 3 offers to one caller. In each list, the last has priority."""
 
     own: list[Hold]
     inherited: list[Hold]
@@ -134,6 +134,8 @@ class Ownership:
 
     def own_under(self, prefix: bytes, caller: Owner, *, reentrant: bool) -> Hold | None:
         """Return the hold that `caller` owns in the wait queue `prefix`, through any object."""
+        if not self._holds.has_any(prefix):
+            return None
         inferences = self._inferences
         # A pool's thread may now serve another caller, but a reentrant lock stays with its thread.
         is_ignored = inferences.has_left_with_generator if reentrant else inferences.has_left_pool
@@ -210,7 +212,9 @@ class Ownership:
             return related[-1:]
         if self.target is not None:
             return [self.target] if self.target in blocks else []
-        return [block for block in blocks if not block.hold.is_released] or blocks[-1:]
+        holding = [block for block in blocks if not block.hold.is_released]
+        is_ambiguous = len({block.hold.contender for block in holding}) > 1
+        return holding if is_ambiguous else (holding or blocks)[-1:]
 
     def count_release(self, candidates: list[Hold]) -> None:
         """Count an ambiguous release, which belongs to one of `candidates`."""
@@ -267,15 +271,17 @@ class Ownership:
     ) -> _Related:
         """Return the registered holds of `caller` in the wait queue `prefix`, of all objects."""
         of_generator = self._inferences.of_generator(prefix)
-        own, inherited = [], []
+        suspended, own, inherited = [], [], []
         for hold in self._holds.in_context(prefix):
             if hold in of_generator or is_ignored(hold):
                 continue
-            if hold.owner.is_same(caller):
-                own.append(hold)
-            else:
+            if not hold.owner.is_same(caller):
                 inherited.append(hold)
-        return _Related(own + of_generator, inherited)
+            elif self._inferences.has_generator(hold):  # the caller has suspended the generator
+                suspended.append(hold)
+            else:
+                own.append(hold)
+        return _Related(suspended + own + of_generator, inherited)
 
 
 def settle_releases(lock: LockState) -> list[Hold]:

@@ -22,10 +22,10 @@ class Request(NamedTuple):
     origin: Origin | None
 
     @staticmethod
-    def of_caller(*, is_statement: bool) -> "Request":
+    def of_caller(*, needs_origin: bool) -> "Request":
         request = _blocking_request.get()
         if request is None:
-            return Request(Owner.of_caller(), None if is_statement else Origin.of_caller())
+            return Request(Owner.of_caller(), Origin.of_caller() if needs_origin else None)
         _blocking_request.set(None)  # timers copy this context, and must not keep frames alive
         return request
 

@@ -95,3 +95,28 @@ def test_fenced_write_to_another_partition_works_with_eager_tasks():
 
     with Cluster(1, partitions=2) as cluster:
         asyncio.run(program())
+
+
+def test_reentry_through_another_object_has_a_fence_and_an_event_of_its_own(blocking):
+    inner = blocking.lock("two objects", reentrant=True)
+    lost = inner.lost
+    blocking.lock("two objects", reentrant=True).acquire()
+    inner.acquire()
+    blocking.put("k", "v", holding=inner)
+    lose(blocking, inner, "two objects")
+    assert lost.is_set()
+
+
+def test_suspended_generator_does_not_hide_the_hold_of_its_caller(blocking):
+    permit = blocking.semaphore("suspended", permits=2).permit()
+
+    def steps():
+        token = permit.acquire()
+        yield
+        assert permit.token == token
+        permit.release()
+
+    with permit as held:
+        for _ in steps():
+            assert permit.token == held.token
+        assert [info.token for info in blocking.locks("suspended")] == [held.token]
