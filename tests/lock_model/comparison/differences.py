@@ -1,0 +1,200 @@
+"""The intended differences from earlier releases. Each ends the comparison of its script.
+
+Scripts avoid one more difference. If a program keeps the bound method `lock.__aexit__`, the next
+manual entry of that lock counts as a `with` statement, which only that method can exit.
+"""
+
+from dataclasses import dataclass
+from itertools import takewhile
+
+from tests.lock_model.comparison.script import (
+    ACQUISITIONS,
+    BLOCKS,
+    OBJECTS,
+    SHARED_KINDS,
+    Result,
+    Script,
+)
+
+TRIES = ("try_acquire", "acquire_unless_held")
+NEW_WARNING = "'owned' is false for"
+"""The warning of `owned` about a hold whose acquirer has ended. The comparison ignores it."""
+
+
+@dataclass(frozen=True)
+class Difference:
+    """A script whose last step has another result now than with the release `version`.
+
+    Attributes:
+        results: The current results of all steps.
+        alternative: The result with the other release, or None if that differs at an earlier step.
+    """
+
+    version: str
+    script: Script
+    results: list[Result]
+    old: Result
+    alternative: Result | None
+
+    @property
+    def step(self):
+        return self.script.steps[-1]
+
+    @property
+    def new(self):
+        return self.results[-1]
+
+    @property
+    def is_as_in_other_release(self):
+        """Whether the other release has the new result, or cannot be compared."""
+        return self.alternative in (None, self.new)
+
+    def follows(self, *actions):
+        """Return whether one of `actions` precedes the last step."""
+        return any(step.action in actions for step in self.script.steps[:-1])
+
+    def is_in_block(self):
+        """Return whether a `with` statement or a decorated call runs at the last step."""
+        actions = [step.action for step in self.script.steps]
+        return sum(map(actions.count, BLOCKS)) > actions.count("exit")
+
+    def was_taken(self):
+        """Return whether an exclusive lock was taken before the last step."""
+        is_exclusive = self.script.kind not in SHARED_KINDS
+        return is_exclusive and any(result.holders for result in self.results[-2:-1])
+
+    def __str__(self):
+        pairs = zip(self.script.steps, self.results, strict=True)
+        lines = [f"  {step} -> {result}" for step, result in pairs]
+        other = self.alternative or "differs earlier"
+        footer = f"  with {self.version}: {self.old}; with the other release: {other}"
+        return "\n".join([str(self.script), *lines, footer])
+
+
+def releases_disagree(difference):
+    """The step is clean in both releases, with different results. The client keeps one of them."""
+    return difference.new.is_clean and difference.new == difference.alternative
+
+
+def object_is_not_a_mutex(difference):
+    """In 0.5.0, a try fails if the object has any hold, even a permit or a lost lock."""
+    new = difference.new
+    is_try = difference.step.action in TRIES
+    is_changed = new.value is True or "lost but not released" in (new.warning or "")
+    was_refused = difference.version == "0.5.0" and difference.old.value is False
+    return is_try and was_refused and is_changed and not difference.was_taken()
+
+
+def target_stands_for_its_hold(difference):
+    """In 0.5.0, a target is the lock object itself, so it also stands for other holds."""
+    step = difference.step
+    if difference.version != "0.5.0" or step.action == "close" or step.subject in (None, *OBJECTS):
+        return False
+    numbers = [each.number for each in difference.script.steps]
+    since_entry = difference.results[numbers.index(step.subject) : -1]
+    return len({result.holders for result in since_entry}) > 1
+
+
+def bystander_cannot_release_a_statement(difference):
+    """In 0.5.0, any thread or task can release the hold of a `with` statement."""
+    step = difference.step
+    is_rejected = step.action.startswith("release") and difference.new.error == "InvalidRequest"
+    is_shared = step.subject in OBJECTS
+    return difference.version == "0.5.0" and is_rejected and is_shared and difference.is_in_block()
+
+
+def exit_ends_only_its_own_hold(difference):
+    """In 0.5.0, the exit of a released block ends the hold of any other thread or task."""
+    is_exit = difference.version == "0.5.0" and difference.step.action in ("exit", "close")
+    is_rejected = difference.new.error == "InvalidRequest" and difference.is_as_in_other_release
+    return is_exit and is_rejected and difference.follows("release", "release_if_held")
+
+
+def exit_reports_unnoticed_loss(difference):
+    """In 0.5.0, an exit ignores a break that only its own release reveals."""
+    is_exit = difference.version == "0.5.0" and difference.step.action in ("exit", "close")
+    is_reported = difference.new.error == "LockLost" and difference.is_as_in_other_release
+    return is_exit and is_reported and difference.follows("break")
+
+
+def decorator_shares_its_object(difference):
+    """In 0.5.0, a decorated call holds a hidden copy of a permit or a read lock."""
+    is_shared = difference.version == "0.5.0" and difference.script.kind in SHARED_KINDS
+    is_decorated = difference.step.action == "decorated" or difference.follows("decorated")
+    return is_shared and is_decorated and difference.is_as_in_other_release
+
+
+def ambiguous_call_is_reported(difference):
+    """0.5.0 silently guesses the hold of a fence or a release. Later clients warn or raise."""
+    is_guess = difference.step.action in ("fence", "write", "release", "release_if_held")
+    is_reported = difference.new.warning or difference.new.error == "LockLost"
+    was_reported = difference.alternative is None or not difference.alternative.is_clean
+    return difference.version == "0.5.0" and is_guess and is_reported and was_reported
+
+
+def child_releases_block_of_parent(difference):
+    """In 0.6.0, the release of a child skips the block of its parent, and ends another hold."""
+    step = difference.step
+    is_child = step.via in ("child", "to_thread") or isinstance(step.actor, int)
+    is_release = step.action.startswith("release") and difference.new.is_clean
+    return difference.version == "0.6.0" and is_child and is_release and difference.is_in_block()
+
+
+def helper_passes_hold_to_block(difference):
+    """In 0.6.0, a released block may miss the hold that a helper acquires beside a lost hold."""
+    steps = difference.script.steps
+    releases = [step.number for step in steps if step.action.startswith("release")]
+    helpers = [step for step in steps if step.action in ACQUISITIONS and step.via != "direct"]
+    is_resumed = any(release < helper.number for release in releases for helper in helpers)
+    is_clean = difference.version == "0.6.0" and difference.new.is_clean
+    is_lost = difference.follows("break", "expire")
+    return is_clean and is_resumed and is_lost and difference.is_in_block()
+
+
+def try_is_refused_after_unreleased_loss(difference):
+    """In 0.6.0, this refusal ends when the acquirer's finished thread is garbage collected."""
+    is_try = difference.version == "0.6.0" and difference.step.action in TRIES
+    is_refused = difference.old.value is True and difference.new.value is False
+    earlier = difference.script.steps[:-1]
+    has_ended = any(step.action in ACQUISITIONS and step.via != "direct" for step in earlier)
+    return is_try and is_refused and has_ended and difference.follows("break", "expire")
+
+
+def statement_does_not_follow_its_generator(difference):
+    """The hold of a `with` statement stays in the context that entered it, if its generator moves.
+
+    Elsewhere, only the target and the exit find that hold.
+    """
+    steps = difference.script.steps
+    for index, entry in enumerate(steps):
+        if entry.action != "with" or not entry.generator:
+            continue
+        later = [step for step in steps[index:] if step.generator == entry.generator]
+        inside = list(takewhile(lambda step: step.action != "exit", later))
+        has_moved = any((step.actor, step.via) != (entry.actor, "direct") for step in inside)
+        is_acquired_again = any(step.action in ACQUISITIONS for step in inside[1:])
+        is_found = difference.step.subject == entry.number or difference.step.action == "exit"
+        if has_moved and (is_acquired_again or not is_found):
+            return True
+    return False
+
+
+ACCEPTED = (
+    releases_disagree,
+    object_is_not_a_mutex,
+    target_stands_for_its_hold,
+    bystander_cannot_release_a_statement,
+    exit_ends_only_its_own_hold,
+    exit_reports_unnoticed_loss,
+    decorator_shares_its_object,
+    ambiguous_call_is_reported,
+    child_releases_block_of_parent,
+    helper_passes_hold_to_block,
+    try_is_refused_after_unreleased_loss,
+    statement_does_not_follow_its_generator,
+)
+
+
+def accepted_as(difference):
+    """Return the name of the first of `ACCEPTED` that describes `difference`, or None."""
+    return next((rule.__name__ for rule in ACCEPTED if rule(difference)), None)
