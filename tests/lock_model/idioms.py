@@ -10,10 +10,7 @@ import functools
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 
-
-def is_owned(lock):
-    """Return `owned`, or `held` in a release that lacks it."""
-    return getattr(lock, "owned", lock.held)
+from tests.lock_model.properties import read_properties
 
 
 def transparent(function):
@@ -50,6 +47,10 @@ class BlockingIdioms:
         with lock:
             body(lock)
 
+    def target(self, lock, body):
+        with lock as entered:
+            body(entered)
+
     def stack(self, lock, body):
         with ExitStack() as stack:
             body(stack.enter_context(lock))
@@ -64,6 +65,17 @@ class BlockingIdioms:
         finally:
             lock.release()
 
+    def after_reading(self, lock, body):
+        read_properties(lock)
+        self.explicit(lock, body)
+
+    def by_token(self, lock, body):
+        token = lock.acquire()
+        try:
+            body(lock)
+        finally:
+            self.pool.run(lock.release, token)
+
     def all_of(self, lock, body):
         all(each.acquire() for each in [lock])
         try:
@@ -76,7 +88,7 @@ class BlockingIdioms:
             lock.acquire(timeout=600)
             body(lock)
         finally:
-            if is_owned(lock):
+            if lock.owned:
                 lock.release()
 
     def block_dependency(self, lock, body):
@@ -116,6 +128,10 @@ class AsyncIdioms:
         async with lock:
             await body(lock)
 
+    async def target(self, lock, body):
+        async with lock as entered:
+            await body(entered)
+
     async def stack(self, lock, body):
         async with AsyncExitStack() as stack:
             await body(await stack.enter_async_context(lock))
@@ -129,6 +145,17 @@ class AsyncIdioms:
             await body(lock)
         finally:
             await lock.release()
+
+    async def after_reading(self, lock, body):
+        read_properties(lock)
+        await self.explicit(lock, body)
+
+    async def by_token(self, lock, body):
+        token = await lock.acquire()
+        try:
+            await body(lock)
+        finally:
+            await asyncio.create_task(lock.release(token), context=contextvars.Context())
 
     async def all_of(self, lock, body):
         async def tokens():
@@ -145,7 +172,7 @@ class AsyncIdioms:
             await lock.acquire(timeout=600)
             await body(lock)
         finally:
-            if is_owned(lock):
+            if lock.owned:
                 await lock.release()
 
     async def block_dependency(self, lock, body):
@@ -181,7 +208,17 @@ class AsyncIdioms:
             await body(holding)
 
 
-JOB_IDIOMS = ("block", "stack", "block_dependency", "stack_dependency")
+JOB_IDIOMS = ("block", "target", "stack", "block_dependency", "stack_dependency")
 BLOCK_IDIOMS = (*JOB_IDIOMS, "decorator")
 """The idioms that raise on exit if the lock was lost."""
-IDIOMS = (*BLOCK_IDIOMS, "explicit", "all_of", "release_if_owned", "explicit_dependency")
+STATEMENT_IDIOMS = ("block", "target", "block_dependency", "decorator")
+"""The idioms whose hold an unrelated caller cannot release through the lock object."""
+IDIOMS = (
+    *BLOCK_IDIOMS,
+    "explicit",
+    "after_reading",
+    "by_token",
+    "all_of",
+    "release_if_owned",
+    "explicit_dependency",
+)

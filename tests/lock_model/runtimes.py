@@ -9,6 +9,7 @@ import inspect
 import queue
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack
 
 from tests.lock_model.idioms import AsyncIdioms, BlockingIdioms
 from tests.unit.client.interrupts import Interrupt
@@ -23,6 +24,10 @@ class OwnError(Exception):
 async def resolved(value):
     """Return the result of a method of either client."""
     return await value if inspect.isawaitable(value) else value
+
+
+async def _complete(function):
+    return await resolved(function())
 
 
 def _run_without_loop(step, *arguments):
@@ -76,6 +81,29 @@ class Threads:
     def run(self, step):
         return self._pool.submit(_run_without_loop, step)
 
+    def spawn(self, context, function):
+        """Call `function` in a new thread with a copy of `context`, and return a future."""
+        result = Future()
+
+        def run():
+            try:
+                result.set_result(context.copy().run(_run_without_loop, _complete, function))
+            except Exception as error:  # noqa: BLE001 - the program checks it
+                result.set_exception(error)
+
+        threading.Thread(target=run).start()
+        return result
+
+    def enter(self, lock):
+        return ExitStack().enter_context(lock)
+
+    def transaction(self, kv, fill, holding):
+        with kv.transaction(holding=holding) as transaction:
+            fill(transaction)
+
+    def run_transaction(self, kv, fill, holding):
+        kv.run_transaction(fill, holding=holding)
+
     def hold(self, idiom, lock, step):
         """Start a caller that runs `step` under `lock`, and return its future."""
         function = getattr(self._idioms, idiom)
@@ -125,6 +153,25 @@ class Tasks:
 
     def run(self, step):
         return asyncio.run_coroutine_threadsafe(step(), self.loop)
+
+    def spawn(self, context, function):
+        async def run():
+            return await asyncio.create_task(_complete(function), context=context.copy())
+
+        return self.run(run)
+
+    async def enter(self, lock):
+        return await AsyncExitStack().enter_async_context(lock)
+
+    async def transaction(self, kv, fill, holding):
+        async with kv.transaction(holding=holding) as transaction:
+            fill(transaction)
+
+    async def run_transaction(self, kv, fill, holding):
+        async def function(transaction):
+            fill(transaction)
+
+        await kv.run_transaction(function, holding=holding)
 
     def hold(self, idiom, lock, step):
         return self.run(lambda: getattr(self._idioms, idiom)(lock, step))
