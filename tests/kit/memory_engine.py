@@ -84,6 +84,11 @@ class MemoryEngine:
         """Return ``(True, get(key))``, because no row needs a disk read."""
         return True, self.get(key)
 
+    def is_known_empty(self, start: bytes, end: bytes) -> bool:
+        """Return whether [start, end) has no rows."""
+        position = bisect_left(self._keys, start)
+        return position == len(self._keys) or self._keys[position] >= end
+
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Return the value of each key."""
         return [self.get(key) for key in keys]

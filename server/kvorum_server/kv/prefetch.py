@@ -130,17 +130,22 @@ class Prefetcher:
     def _keys_max(self, request: Submission | Query | Operation) -> int:
         """Return an upper bound of the keys that a prefetch would read for `request`."""
         arm = _arm_of(request)
-        if arm in ("put", "delete", "increment", "get"):
+        if arm == "put":
+            # The key of a sequential put is not known in advance.
+            return 0 if getattr(request, arm).sequential else 1
+        if arm in ("delete", "increment", "get"):
             return 1
         if arm in ("range", "delete_range"):
             span = getattr(request, arm)
-            return 1 if is_single_key(span.key, span.range_end) else UNBOUNDED
+            return self._span_keys_max(span.key, span.range_end)
         if arm == "txn":
             txn = request.txn
-            keys = sum(UNBOUNDED if compare.range_end else 1 for compare in txn.compares[:])
-            return keys + sum(
-                self._keys_max(operation) for operation in txn.success[:] + txn.failure[:]
-            )
+            keys = 0
+            for compare in txn.compares[:]:
+                keys += self._span_keys_max(compare.key, compare.range_end)
+            for operation in txn.success[:] + txn.failure[:]:
+                keys += self._keys_max(operation)
+            return keys
         if arm in ("prepare", "decide", "validate"):
             part = getattr(request, arm).part
             return UNBOUNDED if part.scans else len(part.reads) + len(part.writes)
@@ -148,6 +153,12 @@ class Prefetcher:
             lease = self._leases.find(getattr(request, arm).lease)
             return 0 if lease is None else lease.keys
         return UNBOUNDED if arm == "lease_expire" else 0
+
+    def _span_keys_max(self, key: bytes, range_end: bytes) -> int:
+        if is_single_key(key, range_end):
+            return 1
+        start, end = table_range(self._versions.space, Table.CURRENT, key, range_end)
+        return 0 if self._overlay.engine.is_known_empty(start, end) else UNBOUNDED
 
 
 def _arm_of(request: Submission | Query | Operation) -> str:

@@ -96,6 +96,13 @@ class Engine(Protocol):
         """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
         ...
 
+    def is_known_empty(self, start: bytes, end: bytes) -> bool:
+        """Return whether [start, end) has no rows, and a scan of it would need no disk read.
+
+        The result is a hint, which may differ between replicas.
+        """
+        ...
+
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Return the value of each key. Releases the GIL."""
         ...

@@ -8,6 +8,7 @@ Tracking gaps is only an optimization. It does not change the result of a scan.
 """
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Mapping
 from itertools import pairwise
 
 GAPS_MAX = 4096
@@ -59,9 +60,22 @@ class Gaps:
             end = max(end, self._ends[last - 1])
         self._starts[first:last] = [start]
         self._ends[first:last] = [end]
+        self._forget_if_full()
+
+    def _forget_if_full(self) -> None:
         if len(self._starts) > GAPS_MAX:
             self._starts.clear()
             self._ends.clear()
+
+    def update(self, rows: Mapping[bytes, bytes | None]) -> None:
+        """Adjust the gaps to `rows`, which were just written. A value of None is a deletion."""
+        if not self._starts:
+            return
+        for key, value in rows.items():
+            if value is None:
+                self.delete(key)
+            else:
+                self.put(key)
 
     def put(self, key: bytes) -> None:
         """Split the gap that contains `key`, which was just written."""
@@ -70,12 +84,13 @@ class Gaps:
         index = bisect_right(self._starts, key) - 1
         start = self._starts[index]
         end = self._ends[index]
-        after = key + b"\x00"
         if end <= key:
             return
+        after = key + b"\x00"
         rest = [(low, high) for low, high in ((start, key), (after, end)) if low < high]
         self._starts[index : index + 1] = [low for low, _ in rest]
         self._ends[index : index + 1] = [high for _, high in rest]
+        self._forget_if_full()  # a bulk load splits a gap at each key
 
     def delete(self, key: bytes) -> None:
         """Extend the gaps that adjoin `key`, which was just deleted."""

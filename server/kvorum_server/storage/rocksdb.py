@@ -17,6 +17,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 from weakref import WeakSet
 
@@ -38,6 +39,7 @@ from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.storage.cursor import (
     TOMBSTONES_MAX,
     Cursor,
+    Row,
     walk,
     walk_backwards,
     walk_shared,
@@ -142,6 +144,10 @@ class RocksEngine:
         self._flushing = threading.RLock()
         self._manual_compaction = ManualCompaction(self._database)
         self._gaps = Gaps()
+        self._empty = Gaps()
+        """The ranges that scans have found empty, such as the queue of a free lock. They are cheap
+        to find again, so they must not displace the long runs of tombstones in `_gaps`.
+        """
         self._dropped: list[int] = []
         self._writes = 0
         """A counter by which a scan detects that the database has changed since it started."""
@@ -181,13 +187,29 @@ class RocksEngine:
             raise _failure("read", self._directory, error) from error
         return values
 
+    def is_known_empty(self, start: bytes, end: bytes) -> bool:
+        return self._empty.forwards(start) >= end or self._gaps.forwards(start) >= end
+
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        start = self._gaps.forwards(start)
-        end = self._gaps.backwards(end)
-        if start >= end:
+        if self.is_known_empty(start, end):
             return iter(())
+        rows = self._walk(self._gaps.forwards(start), self._gaps.backwards(end), reverse)
+        # `chain` passes on the later rows without running Python code.
+        return chain(self._first_row(rows, start, end, self._writes), rows)
+
+    def _first_row(
+        self, rows: Iterator[Row], start: bytes, end: bytes, writes: int
+    ) -> Iterator[Row]:
+        """Yield the first of the `rows` in [start, end), or record that the range is empty."""
+        first = next(rows, None)
+        if first is not None:
+            yield first
+        elif self._writes == writes:
+            self._empty.found(start, end)
+
+    def _walk(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
         cursor = self._cursor(end)
         writes = self._writes
         walker = walk_backwards if reverse else walk
@@ -198,15 +220,14 @@ class RocksEngine:
         self._pin_snapshots()
         batch = WriteBatch(raw_mode=True)
         put = batch.put
-        gaps = self._gaps
         self._writes += 1
         for key, value in rows.items():
             if value is not None:
                 put(key, value)
-                gaps.put(key)
             else:
                 batch.delete(key)
-                gaps.delete(key)
+        self._gaps.update(rows)
+        self._empty.update(rows)
         if self._free_bytes is not None:
             size = batch.size_in_bytes()
             self._unchecked_bytes -= size

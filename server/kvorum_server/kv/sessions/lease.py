@@ -51,6 +51,9 @@ ID_STEP_MAX = 1 << 20
 HEAP_POPS_MAX = 4096
 """The most heap entries that one call of ``due`` examines, and the base size of a cleaning step."""
 
+ONLY_KEY_BYTES_MAX = 256
+"""The longest key that a lease keeps in memory."""
+
 TIMESTAMP_INTERVAL_MS = 3000
 """How often an idle group with leases appends a log entry that records the time.
 
@@ -120,6 +123,7 @@ class LeaseTable:
         "_leases",
         "_leases_max",
         "_next_identity",
+        "_only_keys",
         "_overlay",
         "_postponed",
         "_prefix",
@@ -179,6 +183,10 @@ class LeaseTable:
         """The number of TTLs that prepared transactions will set, by user."""
         self._indexed_keys: dict[int, bytes] = {}
         """The results of ``indexed_key`` since the last entry."""
+        self._only_keys: dict[int, bytes] = {}
+        """The escaped key of some granted leases that have exactly one, as the lease of a lock has.
+        Ending such a lease then needs no scan, which costs more than the deletion.
+        """
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
@@ -289,6 +297,8 @@ class LeaseTable:
         assert self._undo is not None, "no transaction is open"
         leases = self._undo
         keys = self._undo_keys
+        for identity in leases:
+            self._only_keys.pop(identity, None)
         self.end_transaction()
         for identity, lease in leases.items():
             self._set(identity, lease)
@@ -456,12 +466,17 @@ class LeaseTable:
         left: LeaseState | None = None
         if source:
             self._put_key(self._key_prefix + LEASE_ID.pack(source) + escaped, None)
+            self._only_keys.pop(source, None)
             left = self._get(source)
             assert left.keys > 0, "the source lease has no keys"
             self._store_or_delete(source, left._replace(keys=left.keys - 1))
         if target:
             self._put_key(self._key_prefix + LEASE_ID.pack(target) + escaped, b"")
             lease = self._get(target)
+            if lease.keys:
+                self._only_keys.pop(target, None)
+            elif not lease.is_private and len(escaped) <= ONLY_KEY_BYTES_MAX:
+                self._only_keys[target] = escaped
             self._set(target, lease._replace(keys=lease.keys + 1))
         return left
 
@@ -484,6 +499,10 @@ class LeaseTable:
         """Yield a lease's keys from `first` on. The rows are read lazily, so leases must not change
         during the iteration.
         """
+        only_key = self._only_keys.get(identity)
+        if only_key is not None and not first:
+            yield unescape(only_key)
+            return
         prefix = self._key_prefix + LEASE_ID.pack(identity)
         end = self._key_prefix + LEASE_ID.pack(identity + 1)
         for key, _ in self._overlay.scan(prefix + (escape(first) if first else b""), end):
@@ -638,6 +657,10 @@ class LeaseTable:
     def check_invariants(self) -> None:
         assert not self._changed, "an entry is in progress"
         assert self._leases == self._load(), "the leases differ from the rows"
+        for identity, escaped in self._only_keys.items():
+            row = self._overlay.get(self._key_prefix + LEASE_ID.pack(identity) + escaped)
+            assert row is not None, "a lease's only key has no row"
+            assert self._leases[identity].keys == 1, "a lease has more than its only key"
         self._ttls.check_invariants()
         assert self._private == sum(lease.is_private for lease in self._leases.values())
         assert self.owners.by_user == _owners_of(self._leases).by_user, "the owner index is stale"

@@ -39,6 +39,7 @@ COMMANDS = {
 
 class CountingEngine(MemoryEngine):
     reads = 0
+    scans = 0
 
     def get(self, key):
         self.reads += 1
@@ -48,6 +49,7 @@ class CountingEngine(MemoryEngine):
         return False, None
 
     def scan(self, start, end, *, reverse=False):
+        self.scans += not self.is_known_empty(start, end)
         for row in super().scan(start, end, reverse=reverse):
             self.reads += 1
             yield row
@@ -79,3 +81,23 @@ def test_puts_on_a_fast_disk_need_no_prefetch():
     harness = Harness(CONFIG, CountingEngine())
     assert harness.machine.prefetch([Submission(put={"key": key}) for key in KEYS]) is None
     assert harness.engine.reads <= 2 * len(KEYS) / SAMPLE_STRIDE
+
+
+def acquisition(lease):
+    """Return the txn with which a client joins the queue of a lock."""
+    newest = {"key": b"lock/", "range_end": b"lock0", "limit": 1, "reverse": True}
+    put = {"key": b"lock/", "lease": lease, "sequential": True}
+    grant = {"lease": lease, "ttl_ms": 1000}
+    return Submission(txn={"success": [{"range": newest}, {"lease_grant": grant}, {"put": put}]})
+
+
+def test_free_lock_needs_no_prefetch_and_no_scan(harness):
+    harness.put(b"first", b"")  # the first entry of a level reads the timeline
+    harness.engine.scans = 0
+    for command in (acquisition(100), Submission(lease_revoke={"lease": 100})):
+        assert harness.machine.prefetch([command]) is None
+        harness.machine.apply(harness.entry(command))
+        harness.overlay.flush()
+    assert harness.engine.scans == 0
+    harness.apply(acquisition(101))
+    assert harness.machine.prefetch([acquisition(102)]) is not None

@@ -66,7 +66,7 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
     generator = random.Random(seed)
     engine = RocksEngine(tmp_path / "rows", Config())
     rows: dict[bytes, bytes] = {}
-    skipped = 0
+    skipped = known_empty = 0
     held = [(engine.scan(START, END), list(rows.items()))]
     for step in range(400):
         first, length = generator.randrange(2000), generator.choice((1, 1, 10, 300))
@@ -93,9 +93,38 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
             scan, wanted = held.pop(1)
             assert list(scan) == wanted, "a scan sees the rows as of its creation"
         skipped += engine._gaps.forwards(start) != start
+        known_empty += engine.is_known_empty(start, end) and start < end
+        assert not (expected and engine.is_known_empty(start, end))
         engine._gaps.check_invariants()
+        engine._empty.check_invariants()
     engine.close()
     assert skipped > 10
+    assert known_empty > 10
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_empty_range_is_known_while_its_keys_are_deleted(tmp_path: Path, reverse: bool) -> None:
+    engine = RocksEngine(tmp_path / "rows", Config())
+    assert not engine.is_known_empty(START, END)
+    outdated = engine.scan(START, END, reverse=reverse)
+    engine.write({key(1): b"held"})
+    assert list(outdated) == []
+    assert list(engine.scan(START, END, reverse=reverse)) == [(key(1), b"held")]
+    engine.write({key(1): None})
+    assert list(engine.scan(START, END, reverse=reverse)) == []
+    for number in range(2, 5):
+        assert engine.is_known_empty(START, END)
+        engine.write({key(number): b"held"})
+        assert not engine.is_known_empty(START, END)
+        engine.write({key(number): None})
+    engine.close()
+
+
+def test_bulk_load_into_a_gap_does_not_grow_the_gaps() -> None:
+    gaps = Gaps()
+    gaps.found(b"0", b"9")
+    gaps.update({b"%06d" % number: b"" for number in range(2 * GAPS_MAX)})
+    assert len(gaps._starts) <= GAPS_MAX
 
 
 @pytest.mark.parametrize("reverse", [False, True])
