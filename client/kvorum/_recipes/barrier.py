@@ -35,7 +35,7 @@ from kvorum._operations import as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, while_held
 from kvorum._recipes.mirror import Mirror, mirrored
-from kvorum._recipes.wait_timeout import Begin, wait_timeout
+from kvorum._recipes.wait_timeout import Begin, WaitTimer
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch
 
@@ -118,7 +118,7 @@ class Barrier:
         """
         problem = f"the barrier {self._name!r} stayed closed"
         async with (
-            wait_timeout(timeout, DeadlineExceeded, problem) as timer,
+            WaitTimer(timeout, DeadlineExceeded, problem) as timer,
             aclosing(mirrored(self._client, self._key)) as states,
         ):
             async for keys in states:
@@ -187,7 +187,7 @@ class DoubleBarrier:
     async def __aenter__(self) -> Self:
         message = f"the barrier {self._name!r} was still missing parties"
         with self._reentry:
-            async with wait_timeout(self._timeout, DeadlineExceeded, message) as timer:
+            async with WaitTimer(self._timeout, DeadlineExceeded, message) as timer:
                 while self._contender is None:
                     await self._enter(timer.begin)
         self._guard.enter()
@@ -279,7 +279,7 @@ class DoubleBarrier:
 
     async def _until_all_have_left(self) -> None:
         async with (
-            wait_timeout(
+            WaitTimer(
                 self._timeout, DeadlineExceeded, f"other parties stayed in {self._name!r}"
             ) as timer,
             aclosing(mirrored(self._client, self._prefix, on_outage=timer.begin)) as states,

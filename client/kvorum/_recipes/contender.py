@@ -111,7 +111,8 @@ class Contender:
         event.reason = self.loss
         event.clear()
         self._events.add(ref(event))
-        if len(self._events).bit_count() == 1:  # a power of two, so that the cost is amortized
+        count = len(self._events)
+        if count > 1 and count.bit_count() == 1:  # a power of two, so that the cost is amortized
             self._events = {reference for reference in self._events if reference() is not None}
 
     async def leave(self) -> None:
@@ -127,6 +128,9 @@ class Contender:
         if self.kept_lease.was_missing:
             # The lease had already ended, so the hold was lost before this release.
             self.lose()
+        # No loss can follow. Without these cycles, a hold is freed without the garbage collector.
+        self._listeners.clear()
+        self.kept_lease.ended = _ignore
 
     def _announce_handover(self) -> None:
         """Rewrite the key unchanged, which signals a handover.
@@ -175,6 +179,10 @@ class Contender:
         for reference in self._events:
             if event := reference():
                 asyncio.get_running_loop().call_soon(event.refresh)
+
+
+def _ignore(reason: str) -> None:
+    pass
 
 
 class NotEmpty(Exception):

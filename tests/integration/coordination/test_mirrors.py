@@ -15,7 +15,7 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import contend, participant
 from kvorum._recipes.mirror import mirrored, read_state, until_deleted
 from kvorum._recipes.recipe import recipe_prefix
-from kvorum._recipes.wait_timeout import wait_timeout
+from kvorum._recipes.wait_timeout import WaitTimer
 from tests.kit.cluster import Cluster, reusable_cluster
 
 
@@ -67,7 +67,7 @@ async def test_mirror_reloads_after_compaction(kv: AsyncClient, client: RecipeCl
 
 def test_wait_timeout_raises_the_given_error_with_the_duration() -> None:
     async def wait(timeout: float | None, error: BaseException | None = None) -> None:
-        async with wait_timeout(timeout, Locked, "the door was locked") as timer:
+        async with WaitTimer(timeout, Locked, "the door was locked") as timer:
             await asyncio.sleep(0.01)  # not waiting for another client yet
             timer.begin()
             if error is not None:

@@ -155,7 +155,7 @@ class LockState:
     ambiguous_releases: dict[Hold, int] = field(default_factory=dict)
 
     def is_holding(self) -> bool:
-        return any(hold.is_valid for hold in list(self.holds))
+        return bool(self.holds) and any(hold.is_valid for hold in list(self.holds))
 
     def is_guard_in_use(self) -> bool:
         return any(hold.guard is self.guard and not hold.is_released for hold in self.holds)

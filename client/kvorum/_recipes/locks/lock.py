@@ -33,7 +33,7 @@ from kvorum._recipes.locks.owner import Owner
 from kvorum._recipes.locks.ownership import Ownership, settle_releases
 from kvorum._recipes.locks.twins import Owned, Request
 from kvorum._recipes.locks.wait_queue import WaitQueue
-from kvorum._recipes.wait_timeout import Begin, WaitTimer, wait_timeout
+from kvorum._recipes.wait_timeout import Begin, WaitTimer
 from kvorum._transactions.blocks import ExitOfBlock
 from kvorum._types import Bytes, Duration, Participant
 
@@ -384,7 +384,7 @@ class Lock:
         admission = self._queue.admission(self._ttl_ms)
         self._client.waiting.add(waiting)
         try:
-            async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as timer:
+            async with WaitTimer(timeout, Locked, f"{self._name} was held by others") as timer:
                 join = partial(self._join, timer=timer)
                 return await admission.run(join, timer.begin, self._state.is_holding)
         finally:

@@ -1,6 +1,6 @@
 """The timeout of `Queue.take` (see `queues.claims`).
 
-Like `wait_timeout`, the timer starts only when the take has to wait. It differs in two ways:
+Like `WaitTimer`, the timer starts only when the take has to wait. It differs in two ways:
 
 - It never interrupts a claim. A claim increments the job's delivery count, so the job could use
   up a delivery without being processed.
