@@ -12,7 +12,7 @@ from weakref import ref
 from kvorum._errors import KvorumError
 from kvorum._kv.guard import Loss, LossGuard
 from kvorum._recipes.contender import Contender
-from kvorum._recipes.locks.owner import Owner, recorded_in_context
+from kvorum._recipes.locks.owner import Owner, current_task, recorded_in_context
 
 DISOWNED_MAX = 64
 """The number of disowned holds that a client keeps. Their releases may never come."""
@@ -104,7 +104,7 @@ def _is_withdrawn_cancellation(error: BaseException | None) -> bool:
     """Return whether `error` is a `CancelledError` although no cancellation is pending."""
     if not isinstance(error, asyncio.CancelledError):
         return False
-    task = asyncio.current_task()
+    task = current_task()
     return task is not None and not task.cancelling()
 
 
@@ -112,6 +112,7 @@ def _is_withdrawn_cancellation(error: BaseException | None) -> bool:
 class Statement:
     """One execution of an `async with` statement. `block` is set when it has entered the lock."""
 
+    task: asyncio.Task[object] | None
     block: Block | None = None
 
 
@@ -124,7 +125,7 @@ class Statements:
         self._expected: ref[Statement] | None = None
 
     def expect(self) -> Statement:
-        statement = Statement()
+        statement = Statement(current_task())
         # The reference is weak, so that a lookup without an entry, as by `hasattr`, has no effect.
         self._expected = ref(statement)
         return statement
@@ -132,7 +133,9 @@ class Statements:
     def take(self) -> Statement | None:
         """Return the statement that is entering the lock, or None for a manual entry."""
         expected, self._expected = self._expected, None
-        return None if expected is None else expected()
+        statement = None if expected is None else expected()
+        # Another task may have looked up the exit for a call that has not started, as in `shield`.
+        return statement if statement is not None and statement.task is current_task() else None
 
 
 @dataclass(slots=True, eq=False)
@@ -208,6 +211,9 @@ class Holds:
         """Disown `hold`, which stays registered so that a late release does not end another."""
         hold.disowned_at = hold.lock.acquisitions
         self._disowned.append(hold)
+
+    def was_disowned(self, token: int) -> bool:
+        return any(hold.contender.token == token for hold in list(self._disowned))
 
     def pop_excess_disowned(self) -> list[Hold]:
         """Return the unreleased holds that `DISOWNED_MAX` later holds have displaced."""

@@ -127,6 +127,7 @@ class Lock:
         if hold.is_valid:
             return True
         self._client.inferences.note_reader(hold)
+        self._ownership.warn_if_hiding(hold)
         return False
 
     @property
@@ -344,9 +345,9 @@ class Lock:
         if outer.is_valid:
             return outer.contender if self._reentrant else None
         # A new token would let the code under the lost hold continue unnoticed. After an ambiguous
-        # release, however, that code may have ended.
-        is_same_lock = self._reentrant or outer.lock is self._state
-        if is_same_lock and outer not in outer.lock.ambiguous_releases:
+        # release, however, that code may have ended. A further permit or read lock is independent.
+        replaces_outer = self._reentrant or (outer.lock is self._state and self._is_exclusive())
+        if replaces_outer and outer not in outer.lock.ambiguous_releases:
             raise LockLost(
                 f"{self._name} was lost since it was acquired, so it cannot be re-entered; release "
                 "it first, then acquire it again"
@@ -493,12 +494,12 @@ class Lock:
         self._client.caller.connections.check_loop()
         if token is None:
             await self._release_one_of(self._ownership.for_release())
-        elif isinstance(token, int) and not isinstance(token, bool):
-            await self._release(self._ownership.with_token(token))
-        else:
+        elif not isinstance(token, int) or isinstance(token, bool):
             raise TypeError(
                 f"token must be the integer that a successful acquire() returns, not {token!r}"
             )
+        elif hold := self._ownership.with_token(token):
+            await self._release(hold)
 
     async def _release_one_of(self, candidates: list[Hold]) -> None:
         if len(candidates) == 1:

@@ -34,15 +34,13 @@ class Owner:
         self._thread = ref(calling_thread())
         self._task = None if task is None else ref(task)
         self.blocks_loop = False
-        """Whether the application called the blocking client from an event loop."""
+        """Whether the application called the blocking client in a task."""
         self.is_retired = False
 
     @staticmethod
     def of_caller() -> "Owner":
         """Identify the thread or task on whose behalf the SDK is running."""
-        if is_for_thread() or not is_in_event_loop():
-            return Owner()
-        return Owner(asyncio.current_task())
+        return Owner(None if is_for_thread() else current_task())
 
     @property
     def is_task(self) -> bool:
@@ -96,9 +94,8 @@ def recorded_in_context(by_owner: Mapping["ref[Owner]", T]) -> list[T]:
     return [value for owner in owners if (value := by_owner.get(owner)) is not None]
 
 
-def is_in_event_loop() -> bool:
+def current_task() -> asyncio.Task[object] | None:
     try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+        return asyncio.current_task()
+    except RuntimeError:  # no event loop is running
+        return None

@@ -100,6 +100,15 @@ class Ownership:
                 )
                 return
 
+    def warn_if_hiding(self, lost: Hold) -> None:
+        """Warn if `held` is false only because rule 4 has chosen a hold that seems forgotten."""
+        is_hiding = self.target is None and lost.entered is None and self._lock.is_holding()
+        if is_hiding and self._inferences.has_returned(lost) and not self._in_context():
+            warn_application(
+                f"{self._name} has several acquisitions, and one was lost but not released, so "
+                f"'held' is false although this process holds it; {REMEDY} even after a loss"
+            )
+
     def for_fence(self) -> Hold | None:
         """Return the hold with which the caller may write, or None if there is no hold.
 
@@ -156,18 +165,20 @@ class Ownership:
 
     # --- Releasing ---
 
-    def with_token(self, token: int) -> Hold:
-        """Return the hold that `release(token)` ends."""
+    def with_token(self, token: int) -> Hold | None:
+        """Return the hold that `release(token)` ends, or None if a loss has ended it already."""
         holds = [hold for hold in self._lock.unreleased() if hold.contender.token == token]
         if not holds:  # another object of the same name may have acquired it
             others = self._holds.under(self._lock.prefix)
             holds = [one for one in others if one.contender.token == token and not one.is_released]
-        if not holds:
-            raise InvalidRequest(
-                f"{self._name} has no acquisition with the token {token} in this client; pass the "
-                "result of acquire(), and release it only once"
-            )
-        return _next_to_release(holds)
+        if holds:
+            return _next_to_release(holds)
+        if self._holds.was_disowned(token):
+            return None
+        raise InvalidRequest(
+            f"{self._name} has no acquisition with the token {token} in this client; pass the "
+            "result of acquire(), and release it only once"
+        )
 
     def for_release(self) -> list[Hold]:
         """Return the hold that `release()` ends, or all candidates if the call is ambiguous."""

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 from kvorum._blocking import Blocking, BlockingContext
 from kvorum._io.loop_thread import LoopThread
 from kvorum._recipes.locks.inferences import Origin
-from kvorum._recipes.locks.owner import Owner, is_in_event_loop
+from kvorum._recipes.locks.owner import Owner, current_task
 
 C_co = TypeVar("C_co", bound=AbstractAsyncContextManager[Any], covariant=True)
 T = TypeVar("T")
@@ -45,7 +45,7 @@ class Owned(BlockingContext[C_co]):
 
     def _acquisition(self, call: Callable[[], T], *, is_statement: bool) -> Callable[[], T]:
         owner = Owner()
-        owner.blocks_loop = is_in_event_loop()
+        owner.blocks_loop = current_task() is not None
         # The loop's thread gets only a copy of the context. The owner is recorded before the
         # acquisition, so that no signal can leave a hold unrecorded.
         owner.record()

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from kvorum import InvalidRequest
-from tests.integration.coordination.locks.callers import in_other_thread
+from tests.integration.coordination.locks.callers import in_other_thread, lose
 
 
 @pytest.mark.parametrize("kind", ["permit", "read lock"])
@@ -35,6 +35,26 @@ def test_release_of_a_broken_acquisition_keeps_its_successor(blocking, kind):
     blocking.put("k", "v", holding=lock)
     in_other_thread(partial(lock.release, successor))
     assert not lock.locked()
+
+
+def test_producer_acquires_further_permits_beside_a_broken_one(blocking):
+    permit = blocking.semaphore("workers", permits=2).permit()
+    hung = permit.acquire()
+    lose(blocking, permit, "workers")
+    permit.release(permit.acquire())
+    permit.release(hung)
+    assert not blocking.locks("workers")
+
+
+def test_release_of_a_lost_token_succeeds_after_its_owner_has_acquired_again(blocking):
+    lock = blocking.lock("replaced")
+    lost = lock.acquire()
+    lose(blocking, lock, "replaced")
+    assert not lock.owned
+    lock.acquire()
+    in_other_thread(partial(lock.release, lost))
+    assert lock.owned
+    lock.release()
 
 
 def test_release_accepts_the_token_of_another_object_with_the_same_name(blocking):

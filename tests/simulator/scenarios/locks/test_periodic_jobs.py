@@ -50,6 +50,20 @@ def test_job_does_not_keep_a_lock_that_its_later_runs_cannot_see(options, is_own
     run_client(program, partitions=1)
 
 
+def test_held_warns_if_an_unreleased_loss_hides_the_holder():
+    async def program(kv):
+        lock = kv.lock("job")
+        await unrelated(lock.acquire())
+        await lose(kv, lock)
+        assert not lock.held
+        await unrelated(lock.acquire())
+        with pytest.warns(UserWarning, match="'held' is false"):
+            assert not lock.held
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.filterwarnings("ignore:.* 'held' is false")
 @pytest.mark.parametrize("reads_held", [False, True])
 def test_reading_held_neither_delays_an_acquisition_nor_ends_another(reads_held):
     async def program(kv):

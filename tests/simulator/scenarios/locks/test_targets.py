@@ -110,3 +110,17 @@ def test_helper_releases_the_permit_of_its_target():
         await shared.release()
 
     run_client(program, partitions=1)
+
+
+def test_shielded_manual_exit_is_not_taken_for_the_statement_of_another_task():
+    async def program(kv):
+        permit = kv.semaphore("pool", permits=2).permit()
+        await permit.__aenter__()
+        entering = unrelated(permit.__aenter__())  # starts between the lookup and the exit
+        leaving = permit.__aexit__(None, None, None)
+        second = await entering
+        await asyncio.shield(leaving)
+        assert [info.token for info in await kv.locks("pool")] == [second.token]
+        await second.release()
+
+    run_client(program, partitions=1)
