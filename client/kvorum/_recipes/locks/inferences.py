@@ -1,7 +1,7 @@
 """Keep the programs working that release 0.5 or 0.6 accepted, and that the rules cannot explain.
 
-The rules are in `ownership`. Each exception below exists for the program that it names, and new
-code avoids them all with a `with` statement or `release(token)`. Do not add another.
+The rules are in `ownership`. Each exception below exists for the program that it names. New code
+avoids them all with a `with` statement, or one `Lock` object per acquisition. Do not add another.
 
 1. *Generator.* A FastAPI dependency calls `acquire()`, yields, and calls `release()` in another
    thread and context. The hold belongs to the generator, wherever that is resumed.

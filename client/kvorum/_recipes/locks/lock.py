@@ -582,10 +582,9 @@ class Lock:
         """End `block`, or a manual block if it is None. Return the exception to raise."""
         self._client.caller.connections.check_loop()
         if block is None or not block.is_running:
-            blocks = self._ownership.for_manual_exit()
-            if len(blocks) != 1:
-                return await self._exit_as_release(blocks, error)
-            (block,) = blocks
+            block = self._ownership.for_manual_exit()
+        if block is None:
+            return await self._exit_as_release(error)
         hold = block.hold
         if hold.is_released:  # `release` was called inside the block
             hold = self._replacement(block, error) or hold
@@ -613,18 +612,14 @@ class Lock:
             self._unregister(block.entry)
         return failure
 
-    async def _exit_as_release(
-        self, blocks: list[Block], error: BaseException | None
-    ) -> KvorumError | None:
-        """Treat a manual exit that has no block, or one of several `blocks`, as a release."""
-        candidates = [block.hold for block in blocks]
-        for block in blocks:
+    async def _exit_as_release(self, error: BaseException | None) -> KvorumError | None:
+        # The exits of these blocks can no longer be distinguished, so all will count as releases.
+        for block in self._ownership.ambiguous_blocks():
             self._close(block, None)
-        if not candidates:
-            try:
-                candidates = self._ownership.for_release()
-            except InvalidRequest as failure:
-                return None if error else failure
+        try:
+            candidates = self._ownership.for_release()
+        except InvalidRequest as failure:
+            return None if error else failure
         await self._release_one_of(candidates)
         for hold in candidates:
             if error is None and (reason := hold.contender.loss()):

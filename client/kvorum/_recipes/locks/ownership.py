@@ -8,8 +8,9 @@ that applies decides which hold a call means.
    stands for that hold in every thread and task.
 2. `release(token)` ends the hold with that token.
 3. Any other call means the latest hold in its `contextvars` context, which a child task inherits.
-   Only the thread or task that acquired a hold *owns* it, and may re-enter. An owner's hold comes
-   before an inherited one, and `release()` ends an `acquire()` before a block.
+   Only the thread or task that acquired a hold *owns* it. The owner of a reentrant lock may
+   re-enter it through any object of the same name. An owned hold comes before an inherited one,
+   and `release()` ends an `acquire()` before a block.
 4. Without such a hold, a call means the object's only hold. If there are several, the properties
    describe a lost one, or else the oldest. A `release()` is then *ambiguous*: it warns, and is
    only counted. The holds end when as many releases have arrived. If some of them are lost, their
@@ -19,6 +20,10 @@ The rules ensure that a caller whose hold was lost neither writes with the fence
 nor ends the successor's hold unnoticed. Rule 4 therefore has two limits. It does not end a `with`
 statement's hold. It gives a fence only for the object's first acquisition, or to the holder's
 thread, because the caller may be left over from an earlier hold.
+
+A *manual* block is entered without a statement, for example by an `ExitStack`. Rules 3 and 4 find
+it for its exit. A lost hold stays until it is released, or until `owned` has reported the loss and
+its owner has acquired the lock again.
 
 `inferences` lists the five exceptions that programs written for earlier releases need.
 """
@@ -88,10 +93,11 @@ class Ownership:
 
     def warn_if_acquired_for_caller(self) -> None:
         """Warn a caller that owns no hold if it may believe otherwise, and skip its release."""
-        if self._in_context():  # the caller is a child of the holder
-            return
         caller = Owner.of_caller()
+        inherited = self._in_context()
         for hold in self._visible(self._lock.awaiting_release()):
+            if inherited not in (None, hold):
+                continue
             is_offloaded = caller.is_task and not hold.owner.is_task
             if hold.is_valid and (is_offloaded or self._inferences.has_returned(hold)):
                 warn_application(
@@ -204,28 +210,39 @@ class Ownership:
             )
         return []  # releasing a lost lock is not an error
 
-    def for_manual_exit(self) -> list[Block]:
-        """Return the block that a manual exit ends, or all candidates if the exit is ambiguous.
+    def for_manual_exit(self) -> Block | None:
+        """Return the block that a manual exit ends, or None if the exit counts as a release.
 
-        Return no block if the exit is a release, as after `acquire()` and `ExitStack.push`.
+        It does so if it is ambiguous, or follows `acquire()`, as with `ExitStack.push`.
         """
-        entered = [hold.entered for hold in self._lock.holds]
-        blocks = [block for block in entered if block is not None and block.is_manual]
+        blocks = self._manual_blocks()
         if block := self._inferences.block_of_stack(blocks):
-            return [block]
+            return block
         caller = Owner.of_caller()
         related = [block for block in self._blocks(caller) if block.is_manual]
         if related and related[-1].entry.owner.is_same(caller):
-            return related[-1:]
+            return related[-1]
         if any(not hold.is_disowned for hold in self._related(caller).own):
-            return []
+            return None
         if related:
-            return related[-1:]
+            return related[-1]
         if self.target is not None:
-            return [self.target] if self.target in blocks else []
+            return self.target if self.target in blocks else None
         holding = [block for block in blocks if not block.hold.is_released]
-        is_ambiguous = len({block.hold.contender for block in holding}) > 1
-        return holding if is_ambiguous else (holding or blocks)[-1:]
+        # After an ambiguous exit, this exit may belong to a block that was closed then.
+        if len({block.hold.contender for block in holding}) > 1 or self._lock.ambiguous_releases:
+            return None
+        return (holding or blocks)[-1] if blocks else None
+
+    def ambiguous_blocks(self) -> list[Block]:
+        """Return the blocks to which a manual exit may belong that counts as a release."""
+        if self.target is not None or self._in_context():
+            return []
+        return [block for block in self._manual_blocks() if not block.hold.is_released]
+
+    def _manual_blocks(self) -> list[Block]:
+        entered = [hold.entered for hold in self._lock.holds]
+        return [block for block in entered if block is not None and block.is_manual]
 
     def count_release(self, candidates: list[Hold]) -> None:
         """Count an ambiguous release, which belongs to one of `candidates`."""

@@ -100,3 +100,21 @@ def test_ambiguous_releases_free_the_permits_when_all_have_arrived(blocking):
     with pytest.warns(UserWarning, match=r"call release\(token\)"):
         permit.release()
     assert not blocking.locks("pool")
+
+
+def test_manual_exit_after_an_ambiguous_one_keeps_the_permit_of_a_later_block(blocking):
+    """FastAPI's `contextmanager_in_threadpool` enters and exits like this."""
+    permit = blocking.semaphore("manual", permits=3).permit()
+
+    def leave():
+        with pytest.warns(UserWarning, match="several acquisitions"):
+            in_other_thread(lambda: permit.__exit__(None, None, None))
+
+    in_other_thread(permit.__enter__)
+    in_other_thread(permit.__enter__)
+    leave()
+    later = in_other_thread(permit.__enter__)
+    leave()
+    assert later.held
+    leave()
+    assert not blocking.locks("manual")

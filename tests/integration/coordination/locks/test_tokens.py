@@ -1,6 +1,7 @@
 """Rule 2 of `ownership`: `release(token)` ends one acquisition, from any thread or task."""
 
 import asyncio
+import contextvars
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -94,7 +95,16 @@ async def in_executor(function):
         return await asyncio.get_running_loop().run_in_executor(pool, function)
 
 
-@pytest.mark.parametrize("offload", [asyncio.to_thread, in_executor])
+async def in_thread_and_back(function):
+    """Copy the call's context back to the caller, as asgiref's `sync_to_async` does."""
+    context = contextvars.copy_context()
+    result = await in_executor(partial(context.run, function))
+    for variable, value in context.items():
+        variable.set(value)
+    return result
+
+
+@pytest.mark.parametrize("offload", [asyncio.to_thread, in_executor, in_thread_and_back])
 async def test_owned_warns_after_an_acquisition_in_a_thread(blocking, offload):
     lock = blocking.lock("offloaded")
     token = await offload(lock.acquire)
