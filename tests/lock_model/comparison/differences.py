@@ -10,12 +10,15 @@ from itertools import takewhile
 from tests.lock_model.comparison.script import (
     ACQUISITIONS,
     BLOCKS,
+    ENTRIES,
     OBJECTS,
     SHARED_KINDS,
     Result,
     Script,
 )
 
+INHERITING = ("child", "to_thread", "wait_for", "shield")
+"""The ways to make a call with a copy of the context."""
 TRIES = ("try_acquire", "acquire_unless_held")
 NEW_WARNING = "'owned' is false for"
 """The warning of `owned` about a hold whose acquirer has ended. The comparison ignores it."""
@@ -97,10 +100,24 @@ def target_stands_for_its_hold(difference):
 
 def bystander_cannot_release_a_statement(difference):
     """In 0.5.0, any thread or task can release the hold of a `with` statement."""
+    step, error = difference.step, difference.new.error
+    is_rejected = step.action.startswith("release") and error == "InvalidRequest"
+    # The release of a lost hold is ignored instead, so the statement's next acquisition fails.
+    is_ignored = (
+        step.action in ACQUISITIONS and error == "LockLost" and difference.follows("release")
+    )
+    is_changed = (is_rejected and step.subject in OBJECTS) or is_ignored
+    return difference.version == "0.5.0" and is_changed and difference.is_in_block()
+
+
+def target_releases_from_any_thread(difference):
+    """0.6.0 ignores a bystander's release through a lost target, which then keeps its token."""
     step = difference.step
-    is_rejected = step.action.startswith("release") and difference.new.error == "InvalidRequest"
-    is_shared = step.subject in OBJECTS
-    return difference.version == "0.5.0" and is_rejected and is_shared and difference.is_in_block()
+    earlier = difference.script.steps[:-1]
+    is_released = any((each.action, each.subject) == ("release", step.subject) for each in earlier)
+    is_gone = step.action == "token" and difference.new.error == "InvalidRequest"
+    is_target = difference.version == "0.6.0" and step.subject not in OBJECTS
+    return is_target and is_released and is_gone and difference.follows("break", "expire")
 
 
 def exit_ends_only_its_own_hold(difference):
@@ -135,9 +152,10 @@ def ambiguous_call_is_reported(difference):
 def child_releases_block_of_parent(difference):
     """In 0.6.0, the release of a child skips the block of its parent, and ends another hold."""
     step = difference.step
-    is_child = step.via in ("child", "to_thread") or isinstance(step.actor, int)
+    is_child = step.via in INHERITING or isinstance(step.actor, int)
     is_release = step.action.startswith("release") and difference.new.is_clean
-    return difference.version == "0.6.0" and is_child and is_release and difference.is_in_block()
+    is_in_block = difference.is_in_block() or difference.follows(*ENTRIES)
+    return difference.version == "0.6.0" and is_child and is_release and is_in_block
 
 
 def helper_passes_hold_to_block(difference):
@@ -184,6 +202,7 @@ ACCEPTED = (
     object_is_not_a_mutex,
     target_stands_for_its_hold,
     bystander_cannot_release_a_statement,
+    target_releases_from_any_thread,
     exit_ends_only_its_own_hold,
     exit_reports_unnoticed_loss,
     decorator_shares_its_object,
