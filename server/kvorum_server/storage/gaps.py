@@ -79,7 +79,7 @@ class Gaps:
 
     def put(self, key: bytes) -> None:
         """Split the gap that contains `key`, which was just written."""
-        if not self._starts or key < self._starts[0]:  # the common case
+        if not self._starts or key >= self._ends[-1] or key < self._starts[0]:  # the common case
             return
         index = bisect_right(self._starts, key) - 1
         start = self._starts[index]
@@ -94,7 +94,7 @@ class Gaps:
 
     def delete(self, key: bytes) -> None:
         """Extend the gaps that adjoin `key`, which was just deleted."""
-        if self._starts:
+        if self._starts and key <= self._ends[-1]:
             after = key + b"\x00"
             if bisect_left(self._ends, key) < bisect_right(self._starts, after):
                 self.found(key, after)

@@ -61,6 +61,7 @@ from kvorum_server.storage.errors import (
 )
 from kvorum_server.storage.gaps import Gaps
 from kvorum_server.storage.manual_compaction import ManualCompaction
+from kvorum_server.storage.rows import PREFIX_BYTES, Table
 from kvorum_server.storage.space_guard import (
     FLUSH_SLACK_BYTES,
     MEMTABLE_BLOOM_RATIO,
@@ -145,8 +146,8 @@ class RocksEngine:
         self._manual_compaction = ManualCompaction(self._database)
         self._gaps = Gaps()
         self._empty = Gaps()
-        """The ranges that scans have found empty, such as the queue of a free lock. They are cheap
-        to find again, so they must not displace the long runs of tombstones in `_gaps`.
+        """The ranges of keys that scans have found empty, such as the queue of a free lock. They
+        are cheap to find again, so they must not displace the long runs of tombstones in `_gaps`.
         """
         self._dropped: list[int] = []
         self._writes = 0
@@ -196,6 +197,8 @@ class RocksEngine:
         if self.is_known_empty(start, end):
             return iter(())
         rows = self._walk(self._gaps.forwards(start), self._gaps.backwards(end), reverse)
+        if len(start) < PREFIX_BYTES or start[PREFIX_BYTES - 1] != Table.CURRENT:
+            return rows  # the other tables grow at their ends, so each write would split the range
         # `chain` passes on the later rows without running Python code.
         return chain(self._first_row(rows, start, end, self._writes), rows)
 

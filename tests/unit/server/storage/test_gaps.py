@@ -7,12 +7,12 @@ import pytest
 
 from kvorum_server.config import Config
 from kvorum_server.storage.cursor import TOMBSTONES_MAX
-from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.gaps import GAPS_MAX, Gaps
 from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import Table, table_end, table_prefix
 from tests.kit.tiers import slow_after
 
-START, END = space_prefix(1), space_prefix(2)
+START, END = table_prefix(1, Table.CURRENT), table_end(1, Table.CURRENT)
 
 
 def key(number: int) -> bytes:
