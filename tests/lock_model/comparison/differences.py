@@ -19,9 +19,10 @@ from tests.lock_model.comparison.script import (
 
 INHERITING = ("child", "to_thread", "wait_for", "shield")
 """The ways to make a call with a copy of the context."""
+HELD_READS = ("held", "acquire_unless_held", "release_if_held")
 TRIES = ("try_acquire", "acquire_unless_held")
-NEW_WARNING = "'owned' is false for"
-"""The warning of `owned` about a hold whose acquirer has ended. The comparison ignores it."""
+NEW_WARNING = ".*'(owned|held)' is false"
+"""The warnings about a hold whose acquirer has ended. The comparison checks only the value."""
 
 
 @dataclass(frozen=True)
@@ -102,10 +103,9 @@ def bystander_cannot_release_a_statement(difference):
     """In 0.5.0, any thread or task can release the hold of a `with` statement."""
     step, error = difference.step, difference.new.error
     is_rejected = step.action.startswith("release") and error == "InvalidRequest"
-    # The release of a lost hold is ignored instead, so the statement's next acquisition fails.
-    is_ignored = (
-        step.action in ACQUISITIONS and error == "LockLost" and difference.follows("release")
-    )
+    # The release of a lost hold is ignored instead, so later calls still find that hold.
+    is_lost = difference.follows("break", "expire") and difference.is_as_in_other_release
+    is_ignored = is_lost and difference.follows("release")
     is_changed = (is_rejected and step.subject in OBJECTS) or is_ignored
     return difference.version == "0.5.0" and is_changed and difference.is_in_block()
 
@@ -178,6 +178,53 @@ def try_is_refused_after_unreleased_loss(difference):
     return is_try and is_refused and has_ended and difference.follows("break", "expire")
 
 
+def held_does_not_prevent_a_try(difference):
+    """In 0.6.0, a try fails if its caller has read `held` after a loss, even on a free lock."""
+    is_try = difference.version == "0.6.0" and difference.step.action in TRIES
+    is_granted = difference.old.value is False and difference.new.value is True
+    has_read = difference.step.action == "acquire_unless_held" or difference.follows(*HELD_READS)
+    is_lost = difference.follows("break", "expire")
+    return is_try and is_granted and has_read and is_lost and not difference.was_taken()
+
+
+def release_ends_a_manual_block(difference):
+    """In 0.6.0, only the owner's `release` ends the hold of an `ExitStack` or of `__enter__`."""
+    open_entries = 0
+    for step in difference.script.steps:
+        open_entries += (step.action in ENTRIES) - (step.action == "close")
+        if open_entries and step.action.startswith("release"):
+            return difference.version == "0.6.0"
+    return False
+
+
+def reentry_needs_the_context(difference):
+    """In 0.5.0, a thread re-enters a lock that it has acquired for another context."""
+    is_reentry = difference.script.kind == "reentrant" and difference.step.action in ACQUISITIONS
+    is_pooled = difference.step.via in ("executor", "to_thread")
+    is_changed = difference.version == "0.5.0" and difference.is_as_in_other_release
+    return is_reentry and is_pooled and is_changed
+
+
+def generator_prefers_holds_of_its_caller(difference):
+    """In 0.6.0, a generator without a hold takes the latest one, even that of another generator."""
+    step = difference.step
+    earlier = [each for each in difference.script.steps[:-1] if each.action in ACQUISITIONS]
+    has_other = any(each.generator not in (None, step.generator) for each in earlier)
+    is_shared = difference.version == "0.6.0" and difference.script.kind in SHARED_KINDS
+    return is_shared and bool(step.generator) and has_other and difference.new.is_clean
+
+
+def generator_owns_hold_that_continues_a_block(difference):
+    """In 0.6.0, the hold with which a generator continues a released block is only the block's."""
+    earlier = difference.script.steps[:-1]
+    releases = [step.number for step in earlier if step.action.startswith("release")]
+    own = [step for step in earlier if step.generator == difference.step.generator]
+    acquisitions = [step.number for step in own if step.action in ACQUISITIONS]
+    is_continued = any(release < number for release in releases for number in acquisitions)
+    is_generator = difference.version == "0.6.0" and bool(difference.step.generator)
+    return is_generator and is_continued and difference.is_in_block()
+
+
 def statement_does_not_follow_its_generator(difference):
     """The hold of a `with` statement stays in the context that entered it, if its generator moves.
 
@@ -210,6 +257,11 @@ ACCEPTED = (
     child_releases_block_of_parent,
     helper_passes_hold_to_block,
     try_is_refused_after_unreleased_loss,
+    held_does_not_prevent_a_try,
+    release_ends_a_manual_block,
+    reentry_needs_the_context,
+    generator_prefers_holds_of_its_caller,
+    generator_owns_hold_that_continues_a_block,
     statement_does_not_follow_its_generator,
 )
 

@@ -148,6 +148,9 @@ class Inferences:
                     return block
         return None
 
+    def without_stack(self, blocks: list[Block]) -> list[Block]:
+        return [one for one in blocks if self._origins.get(one.entry, UNKNOWN).stack is None]
+
     # --- 3. Executor ---
 
     def has_left_pool(self, hold: Hold) -> bool:
@@ -199,6 +202,12 @@ class Inferences:
 
     def withdraw_offer(self, block: Block) -> None:
         self._offers.pop(block, None)
+
+    def note_failed_attempt(self, block: Block) -> None:
+        """Withdraw another caller's hold, which would have made the attempt of `block` needless."""
+        hold = self.offered_to(block)
+        if hold is not None and not hold.owner.is_same(block.entry.owner):
+            self.withdraw_offer(block)
 
     def offered_to(self, block: Block) -> Hold | None:
         offer = self._offers.get(block)

@@ -318,9 +318,8 @@ class Lock:
         finally:
             if contender is None:
                 caller.retire()
-                # A hold that was acquired before this attempt cannot have been meant for the block.
                 if block := self._ownership.released_block(caller):
-                    inferences.withdraw_offer(block)
+                    inferences.note_failed_attempt(block)
         if contender is None:
             return None
         hold = Hold(self._state, contender, caller, self._guard_for(contender))

@@ -229,6 +229,7 @@ class Ownership:
         if self.target is not None:
             return self.target if self.target in blocks else None
         holding = [block for block in blocks if not block.hold.is_released]
+        holding = self._inferences.without_stack(holding) or holding
         # After an ambiguous exit, this exit may belong to a block that was closed then.
         if len({block.hold.contender for block in holding}) > 1 or self._lock.ambiguous_releases:
             return None

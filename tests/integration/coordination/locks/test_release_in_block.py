@@ -118,3 +118,12 @@ def test_target_follows_a_block_that_acquires_again_in_an_executor(blocking):
     assert not lock.locked()
     with lock:
         assert not held.held
+
+
+def test_failed_try_does_not_detach_a_manual_entry_from_its_released_block(blocking):
+    lock = blocking.lock("entered again")
+    with lock:
+        lock.__exit__(None, None, None)
+        lock.__enter__()
+        assert not lock.try_acquire()
+    assert not lock.locked()
