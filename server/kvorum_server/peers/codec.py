@@ -7,19 +7,21 @@ checks that none is missing. Input is untrusted: decoding any bytes returns a va
 
 Heartbeats are very frequent, so all heartbeats of a frame are encoded together, ahead of the other
 messages. They are stored as one list per field: a list of all terms, a list of all commit indexes,
-and so on.
+and so on. A frame with a single frequent message has a fixed layout instead (see ``layouts``).
 
 Two techniques are used only for speed. Encoders fill in nested messages in place, because
 protobuf copies a message by encoding and decoding it. Decoders copy a repeated field with ``[:]``,
 because that is faster than iterating over the field.
 """
 
+import struct
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from google.protobuf.message import DecodeError
 
 from kvorum_proto import peer_pb2
+from kvorum_server.peers.layouts import has_layout, unpack
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,
@@ -92,11 +94,21 @@ def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
     try:
         return peer_pb2.PeerFrame.FromString(data)
     except DecodeError as error:
-        raise MalformedFrame(f"the peer sent a frame that cannot be parsed: {error}") from None
+        raise _unparsable(error) from None
 
 
 def decode_frame(data: bytes) -> tuple[Envelope, ...]:
-    return envelopes_of(parse_frame(data))
+    """Return the messages of a PeerFrame, or of a frame with a fixed layout."""
+    if not has_layout(data):
+        return envelopes_of(parse_frame(data))
+    try:
+        return (unpack(data),)
+    except struct.error as error:
+        raise _unparsable(error) from None
+
+
+def _unparsable(error: Exception) -> MalformedFrame:
+    return MalformedFrame(f"the peer sent a frame that cannot be parsed: {error}")
 
 
 def envelopes_of(frame: peer_pb2.PeerFrame) -> tuple[Envelope, ...]:

@@ -29,7 +29,8 @@ from kvorum_proto.peer_pb2 import Bootstrap, LogPosition, PeerHello
 from kvorum_server.types import Contact
 
 WIRE_VERSION_MIN = 1
-WIRE_VERSION_MAX = 1
+WIRE_VERSION_MAX = 2
+"""Version 2 adds the frames of ``layouts``, which a node sends only to peers that support it."""
 
 
 class HandshakeRejected(Exception):

@@ -7,6 +7,7 @@ hard limit, and ``node/limits.py`` keeps the message size options below it.
 from typing import Final
 
 from kvorum_server.peers.codec import encode_frame
+from kvorum_server.peers.layouts import pack
 from kvorum_server.replica.outbox import URGENT
 from kvorum_server.types import (
     AppendRequest,
@@ -34,9 +35,10 @@ def envelope_bytes(envelope: Envelope) -> int:
     """Return the approximate encoded size of `envelope`."""
     message = envelope.message
     if isinstance(message, (AppendRequest, LogResponse)):
-        return ENVELOPE_BYTES + sum(
-            len(entry.payload) + ENVELOPE_BYTES for entry in message.entries
-        )
+        size = ENVELOPE_BYTES
+        for entry in message.entries:
+            size += len(entry.payload) + ENVELOPE_BYTES
+        return size
     if isinstance(message, SnapshotChunk):
         return ENVELOPE_BYTES + sum(len(key) + len(value) for key, value in message.rows)
     if isinstance(message, GroupCall):
@@ -46,7 +48,13 @@ def envelope_bytes(envelope: Envelope) -> int:
     return ENVELOPE_BYTES
 
 
-def encode_packets(packets: list[Packet]) -> list[bytes]:
+def encode_envelopes(envelopes: list[Envelope], uses_layouts: bool) -> bytes:
+    """Return one frame. `uses_layouts` is whether the peer supports the frames of ``layouts``."""
+    frame = pack(envelopes[0]) if uses_layouts and len(envelopes) == 1 else None
+    return encode_frame(envelopes) if frame is None else frame
+
+
+def encode_packets(packets: list[Packet], uses_layouts: bool = True) -> list[bytes]:
     """Return the frames for `packets`: first those that are already encoded, then the `URGENT`
     messages, such as votes and heartbeats, and then the other messages.
     """
@@ -60,9 +68,9 @@ def encode_packets(packets: list[Packet]) -> list[bytes]:
         part.append(envelope)
         size += envelope_bytes(envelope)
         if size >= FRAME_BYTES_MAX:
-            frames.append(encode_frame(part))
+            frames.append(encode_envelopes(part, uses_layouts))
             part = []
             size = 0
     if part:
-        frames.append(encode_frame(part))
+        frames.append(encode_envelopes(part, uses_layouts))
     return frames

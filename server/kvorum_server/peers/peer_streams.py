@@ -37,7 +37,7 @@ from kvorum_server.events import (
     Received,
 )
 from kvorum_server.initial_cluster import is_wildcard, split_address
-from kvorum_server.peers.codec import MalformedFrame, envelopes_of, parse_frame
+from kvorum_server.peers.codec import MalformedFrame, decode_frame, envelopes_of, parse_frame
 from kvorum_server.peers.handshake import (
     HandshakeRejected,
     LocalNode,
@@ -49,6 +49,7 @@ from kvorum_server.peers.handshake import (
     position,
     validate_hello,
 )
+from kvorum_server.peers.layouts import LAYOUTS_VERSION, has_layout
 from kvorum_server.peers.peer_frames import Packet, encode_packets, envelope_bytes
 from kvorum_server.placement.bootstrap import bootstrap_error
 from kvorum_server.transport.frame_stream import QueuedStream
@@ -120,27 +121,29 @@ class StreamDecision:
 class PeerStream(QueuedStream[Packet]):
     """An established stream to a peer."""
 
-    __slots__ = ("_receive", "has_ended", "peer")
+    __slots__ = ("_identity", "_receive", "has_ended", "peer", "uses_layouts")
 
     batches_writes = False  # a turn sends one packet per peer and then waits for the disk
 
     def __init__(self, peer: PeerHello, receive: Callable[[NodeId, bytes], None]) -> None:
         super().__init__()
         self.peer = peer
+        self._identity: NodeId = peer.identity
         self._receive = receive
+        self.uses_layouts: bool = peer.wire_version_max >= LAYOUTS_VERSION
         self.has_ended = False
         """Whether the peer ended the stream."""
 
     def receive(self, data: bytes) -> None:
-        """Handle an encoded PeerFrame. Raises MalformedFrame or RejectedByPeer."""
-        self._receive(self.peer.identity, data)
+        """Handle a frame. Raises MalformedFrame or RejectedByPeer."""
+        self._receive(self._identity, data)
 
     def receive_end(self) -> None:
         self.has_ended = True
         self.close()
 
     def frames(self) -> list[bytes]:
-        return encode_packets(self.take())
+        return encode_packets(self.take(), self.uses_layouts)
 
 
 class Dialling:
@@ -309,7 +312,7 @@ class PeerStreams:
         """Queue messages for `peer`. Drop them if there is no stream or its queue is full."""
         stream = self._streams.get(peer)
         if stream is not None and stream.waiting_bytes <= self._bytes_max:
-            stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
+            stream.put(envelopes, sum(envelope_bytes(envelope) for envelope in envelopes))
 
     def send_log_end(self) -> None:
         """Send the durable end of the write-ahead log to all peers (see ``handshake``)."""
@@ -626,6 +629,9 @@ class PeerStreams:
                 self._post(Bootstrapped(bootstrap))
 
     def _receive(self, identity: NodeId, data: bytes) -> None:
+        if has_layout(data):
+            self._post(Received(identity, decode_frame(data)))
+            return
         frame = parse_frame(data)
         if frame.refusal:
             raise RejectedByPeer(frame.refusal)

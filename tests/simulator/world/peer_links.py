@@ -16,8 +16,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.peers.codec import MalformedFrame, decode_frame, encode_frame
-from kvorum_server.peers.peer_frames import ENVELOPE_BYTES, envelope_bytes
+from kvorum_server.peers.codec import MalformedFrame, decode_frame
+from kvorum_server.peers.peer_frames import ENVELOPE_BYTES, encode_envelopes, envelope_bytes
 from kvorum_server.peers.peer_streams import (
     REFUSED,
     Dialling,
@@ -209,7 +209,7 @@ class PeerLinks:
                     continue
                 payload: Payload = tuple(packet)
                 if self.generator.random() < self.options.encode_frames:
-                    payload = encode_frame(packet)
+                    payload = encode_envelopes(packet, stream.uses_layouts)
                 self.network.send(source, target, PeerFrame(link.number, payload))
         if stream.is_closed:
             self._end(link, end, None)

@@ -1,5 +1,6 @@
 """Every peer message round-trips, and malformed frames are rejected with a reason."""
 
+import contextlib
 import dataclasses
 import runpy
 import typing
@@ -16,8 +17,11 @@ from kvorum_server.peers.codec import (
     encode_frame,
     parse_frame,
 )
+from kvorum_server.peers.layouts import has_layout, pack
+from kvorum_server.peers.peer_streams import PeerStream
 from kvorum_server.types import (
     AppendRequest,
+    AppendResponse,
     Configuration,
     Entry,
     EntryKind,
@@ -169,6 +173,70 @@ def test_mutated_frame_decodes_or_is_malformed(sent: list[Envelope], data: st.Da
     except MalformedFrame:
         return
     assert all(isinstance(envelope, Envelope) for envelope in frame)
+
+
+@st.composite
+def appends_of_one_entry(draw):
+    index = draw(st.integers(1, 2**64 - 1))
+    one = Entry(index, draw(U64), EntryKind.COMMANDS, draw(U64), draw(U32), draw(st.binary()))
+    return AppendRequest(draw(U64), index - 1, draw(U64), (one,), draw(U64))
+
+
+frequent_envelopes = st.builds(
+    Envelope,
+    group=U32,
+    source_replica=U64,
+    target_replica=U64,
+    message=st.one_of(
+        appends_of_one_entry(),
+        st.builds(AppendResponse, U64, st.just(True), U64),
+        *map(messages_of, HEARTBEATS),
+    ),
+)
+
+
+@given(frequent_envelopes)
+def test_fixed_layout_decodes_like_protobuf(envelope):
+    assert decode_frame(pack(envelope)) == decode_frame(encode_frame([envelope])) == (envelope,)
+
+
+@given(envelopes)
+def test_message_is_packed_whole_or_not_at_all(envelope):
+    frame = pack(envelope)
+    assert frame is None or decode_frame(frame) == (envelope,)
+    assert not has_layout(encode_frame([envelope]))
+
+
+@given(frequent_envelopes, st.data())
+def test_mutated_layout_is_malformed_or_a_message_that_protobuf_accepts(envelope, data):
+    mutated = bytearray(pack(envelope))
+    mutated[0] = data.draw(st.sampled_from([mutated[0], *range(8)]))
+    start = data.draw(st.integers(1, len(mutated)))
+    mutated[start : start + data.draw(st.integers(0, 8))] = data.draw(st.binary(max_size=8))
+    with contextlib.suppress(MalformedFrame):
+        decoded = decode_frame(bytes(mutated))
+        assert envelopes_of_valid_frame(decoded) == decoded
+
+
+def envelopes_of_valid_frame(sent):
+    try:
+        return decode_frame(encode_frame(sent))
+    except MalformedFrame as error:
+        raise AssertionError("protobuf rejects what a layout has accepted") from error
+
+
+@pytest.mark.parametrize("frame", [b"\x00", b"\x01" * 99, b"\x07" * 45, b"\x00" + b"\xff" * 99])
+def test_malformed_layout_is_rejected_with_reason(frame):
+    with pytest.raises(MalformedFrame, match="the peer sent a frame that cannot be parsed: "):
+        decode_frame(frame)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_only_a_peer_of_wire_version_2_gets_fixed_layouts(version):
+    stream = PeerStream(peer_pb2.PeerHello(wire_version_max=version), lambda peer, frame: None)
+    stream.put([Envelope(1, 2, 3, HeartbeatRequest(4, 5))], 0)
+    (frame,) = stream.frames()
+    assert has_layout(frame) == (version == 2)
 
 
 def entry(index: int, kind: int, payload: bytes = b"") -> peer_pb2.Entry:

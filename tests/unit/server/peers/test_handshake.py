@@ -51,8 +51,8 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
     [
         (
             MEMBER,
-            hello(wire_version_min=2, wire_version_max=3),
-            "n2 supports wire protocol versions 2 to 3",
+            hello(wire_version_min=3, wire_version_max=4),
+            "n2 supports wire protocol versions 3 to 4",
         ),
         (MEMBER, hello(wire_version_min=0, wire_version_max=0), "upgrade the older node"),
         (FRESH, hello(FRESH, identity=1), "n1 and n2 have the same identity.*a copy of the other"),
