@@ -11,7 +11,7 @@ An expected rejection is an ordinary result. Any exception that escapes ``apply`
 
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
 
@@ -22,7 +22,7 @@ from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.types import DiskRead, Entry, GroupId
 
-HASH_FORMAT = 2
+HASH_FORMAT: Final = 2
 """Version of the state hash (``replica/state_hash.py``). Increment it if the set of hashed rows or
 the hash function changes.
 
@@ -38,7 +38,7 @@ CATALOG_COMMANDS = frozenset(
 )
 """The commands that only the catalog accepts."""
 
-SEQUENTIAL_DIGITS = 16
+SEQUENTIAL_DIGITS: Final = 16
 """Number of digits that a sequential put appends to the key."""
 
 

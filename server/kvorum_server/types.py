@@ -23,7 +23,7 @@ GroupId = int
 ReplicaId = int
 NodeId = int
 
-CATALOG_GROUP: GroupId = 0
+CATALOG_GROUP: Final = 0
 TO_THE_END: Final = b"\x00"
 """The range end that means the end of the key space."""
 
@@ -353,16 +353,20 @@ class AppendResponse:
         self.hint_term = hint_term
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class ReadRound:
     """Identifies one read round, even across restarts."""
 
-    boot: int = 0
+    boot: Final[int]
     """The number of times that the node has started on its data directory."""
-    counter: int = 0
+    counter: Final[int]
+
+    def __init__(self, boot: int = 0, counter: int = 0) -> None:
+        self.boot = boot
+        self.counter = counter
 
 
-NO_ROUND = ReadRound()
+NO_ROUND: Final = ReadRound()
 
 
 @dataclass(slots=True, unsafe_hash=True)

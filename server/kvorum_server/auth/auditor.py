@@ -9,6 +9,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -33,13 +34,13 @@ from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, subject_of
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, TO_THE_END, GroupId
 
-RECORDS_MAX = 1000
+RECORDS_MAX: Final = 1000
 """The maximum number of recorded denials per turn. Further denials are only counted."""
-KEYS_MAX = 10
+KEYS_MAX: Final = 10
 """The maximum number of keys listed for one command. It is exceeded if necessary to list all
 audited keys that the command may have written.
 """
-RECENT_MAX = 50_000
+RECENT_MAX: Final = 50_000
 """The number of recorded commands whose retries are recognized."""
 
 

@@ -7,6 +7,7 @@ because only it knows the owner.
 
 from collections.abc import Callable, Iterable
 from itertools import islice
+from typing import Final
 
 from kvorum_proto.command_pb2 import (
     PERMISSION_DENIED,
@@ -28,7 +29,7 @@ from kvorum_server.types import TO_THE_END
 LeaseKeys = Callable[[int], Iterable[bytes]]
 """Returns the keys attached to a lease."""
 
-RENEWAL_KEYS_CHECKED = 16
+RENEWAL_KEYS_CHECKED: Final = 16
 _NODES_ONLY = "only cluster nodes may send this command"
 
 

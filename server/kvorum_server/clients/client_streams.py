@@ -10,6 +10,7 @@ changes, a request stream gets the new one immediately, and a watch stream with 
 
 from collections import Counter, deque
 from collections.abc import Callable
+from typing import Final
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, UNAVAILABLE, Error
 from kvorum_proto.kv_pb2 import ClientFrame, ServerHello, WatchFrame
@@ -22,34 +23,34 @@ from kvorum_server.transport.frame_stream import Item, QueuedStream
 from kvorum_server.transport.http2.budgets import ReplyBudget
 from kvorum_server.transport.remote_caller import RemoteCaller
 
-WIRE_VERSION = 1
-CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
+WIRE_VERSION: Final = 1
+CLIENT_MESSAGE_BYTES_MAX: Final = 8 * 1024 * 1024
 """The hard limit on a frame from a client."""
-FRAME_BYTES_MAX = 1024 * 1024
+FRAME_BYTES_MAX: Final = 1024 * 1024
 """The target size of a frame to a client."""
-FRAME_LIST_MAX = 1 << 14
+FRAME_LIST_MAX: Final = 1 << 14
 """The maximum length of a list in a frame: of its batches, of the requests in one batch, or of its
 watches.
 """
-FRAME_REQUESTS_MAX = 1 << 17
+FRAME_REQUESTS_MAX: Final = 1 << 17
 """The maximum number of requests in one frame. The client library never sends more, because it
 starts a new frame at 1 MiB.
 """
 
-CONGESTION_DIVISOR = 4
+CONGESTION_DIVISOR: Final = 4
 """A client's queries and watches are paused when its *outbox*, the queue of unsent replies, exceeds
 ``client_outbox_bytes_max`` divided by this number.
 """
 
-CALLERS_KEPT = 1000
+CALLERS_KEPT: Final = 1000
 """The number of closed streams whose callers are kept, for the audit records of their last
 requests.
 """
 
-NEVER = 1 << 64
+NEVER: Final = 1 << 64
 """The next expiry while no stream has a token."""
 
-NO_VERSION = -1
+NO_VERSION: Final = -1
 """The version of the partition table for a client that has none yet. It is not 0, because a node
 without a cluster reports 0.
 """

@@ -14,6 +14,7 @@ unsent replies exceed ``client_outbox_bytes_max``, the node closes the stream.
 
 import dataclasses
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -33,7 +34,7 @@ from kvorum_server.events import Abandoned, Proposed, Queried, Reply
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.transport.remote_caller import RemoteCaller
 
-RESULT_OVERHEAD_BYTES = 16
+RESULT_OVERHEAD_BYTES: Final = 16
 """An estimate of a frame's bytes per result, in addition to the encoded result."""
 
 

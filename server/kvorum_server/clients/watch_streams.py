@@ -10,6 +10,7 @@ never closed for being slow, but a watch fails if the history it needs has been 
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -27,7 +28,7 @@ from kvorum_server.clients.client_streams import (
 from kvorum_server.events import Watched, WatchesRequested
 from kvorum_server.transport.remote_caller import RemoteCaller
 
-OVERHEAD_BYTES = 16
+OVERHEAD_BYTES: Final = 16
 """An estimate of a frame's bytes per watch, in addition to the encoded events."""
 
 

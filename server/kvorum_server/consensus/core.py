@@ -8,7 +8,7 @@ Ongaro's thesis.
 """
 
 from collections.abc import Sequence
-from typing import assert_never
+from typing import Final, assert_never
 
 from kvorum_server.config import Config
 from kvorum_server.consensus.candidate import Candidate
@@ -45,10 +45,10 @@ from kvorum_server.types import (
     VoteResponse,
 )
 
-LOG_OVERRUN = 2
+LOG_OVERRUN: Final = 2
 """The hard limit on committed entries in the in-memory log, as a multiple of ``log_bytes_max``."""
 
-BEHIND_MS = 1000
+BEHIND_MS: Final = 1000
 """The span of log time from which unapplied entries make a replica unsuitable as the leader."""
 
 
@@ -783,7 +783,8 @@ class ConsensusCore:
         """Return whether this replica is a voter. During a membership change (joint consensus),
         both the old and the new voters count.
         """
-        return self.replica in self.log.configuration.all_voters()
+        configuration = self.log.configuration
+        return self.replica in configuration.voters or self.replica in configuration.outgoing
 
     def _is_committed_voter(self) -> bool:
         committed = self.log.configuration_at(self.commit)

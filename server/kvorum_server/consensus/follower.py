@@ -4,7 +4,7 @@ A follower's log matches the leader's up to the first conflict, and every entry 
 has acknowledged is durable.
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum_server.consensus.ready import ReadReady
 from kvorum_server.types import (
@@ -25,11 +25,11 @@ from kvorum_server.types import (
 if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
-STEP_DOWN_TICKS_MAX = 3
+STEP_DOWN_TICKS_MAX: Final = 3
 """Maximum random delay before a follower campaigns after the leader has stepped down."""
 
 
-REBUILDING_WAIT_TIMEOUTS = 3
+REBUILDING_WAIT_TIMEOUTS: Final = 3
 """The number of election timeouts that a rebuilding follower waits before it campaigns, so that a
 voter with an intact state can win first.
 """
@@ -83,15 +83,21 @@ class Follower:
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
         """Handle a message of the current term."""
         core = self.core
+        # The frequent messages avoid `match`, which is slow when compiled.
+        if isinstance(message, AppendRequest):
+            core.follow(source)
+            self._append(source, message)
+        elif isinstance(message, HeartbeatRequest):
+            core.follow(source)
+            # `follow` may have replaced this object with a new Follower.
+            assert isinstance(core.state, Follower), "follow() must make this a follower"
+            core.state.handle_heartbeat(source, message)
+        else:
+            self._handle_other(source, message)
+
+    def _handle_other(self, source: ReplicaId, message: ConsensusMessage) -> None:
+        core = self.core
         match message:
-            case AppendRequest():
-                core.follow(source)
-                self._append(source, message)
-            case HeartbeatRequest():
-                core.follow(source)
-                # `follow` may have replaced this object with a new Follower.
-                assert isinstance(core.state, Follower), "follow() must make this a follower"
-                core.state.handle_heartbeat(source, message)
             case ReadIndexResponse():
                 self._handle_read_index(message)
             case Committed():

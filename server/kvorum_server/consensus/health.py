@@ -5,7 +5,7 @@ The information comes from the followers' responses and is valid for one term on
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum_server.consensus.progress import Progress, ProgressState
 from kvorum_server.consensus.quorum import can_elect, has_quorum
@@ -14,7 +14,7 @@ from kvorum_server.types import ReplicaId
 if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
-LOST_PROBES_MAX = 3
+LOST_PROBES_MAX: Final = 3
 """The number of consecutive unanswered probes after which a leader assumes that a follower is not
 accepting entries. A probe is an append request that searches for where the two logs match.
 

@@ -4,8 +4,7 @@ A Leader object lives for one term, as does its per-follower state. Responses of
 reach the object. ``reads.py`` describes read rounds, and ``progress.py`` describes probes.
 """
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_server.consensus.health import ReplicaHealth
@@ -33,18 +32,18 @@ from kvorum_server.types import (
 if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
-STUCK_TIMEOUTS = 3
+STUCK_TIMEOUTS: Final = 3
 """The number of maximum election timeouts after which a leader that cannot serve steps down.
 
 A leader cannot serve if its log writes have stalled, or if it has lost its state machine data. In
 the second case, it steps down sooner if no follower can take over.
 """
 
-IDLE_TIMEOUTS = 2
+IDLE_TIMEOUTS: Final = 2
 """How long a leader must be idle before it halves its heartbeat rate, as a multiple of the longest
 election timeout.
 """
-IDLE_HEARTBEATS_MIN = 5
+IDLE_HEARTBEATS_MIN: Final = 5
 """An idle leader halves its heartbeat rate only if the shortest election timeout is at least this
 many normal heartbeat intervals.
 """
@@ -284,9 +283,10 @@ class Leader:
         """Return whether :meth:`flush` has anything to send."""
         if self._may_serve_reads() and self.core.reads.can_start():
             return True
-        if next(self._commit_notifications_due(), None) is not None:
-            return True
-        return self._replication_due and any(map(self._can_send, self.followers.values()))
+        for progress in self.followers.values():
+            if self._needs_commit(progress) or (self._replication_due and self._can_send(progress)):
+                return True
+        return False
 
     def flush(self) -> None:
         """Send new entries, before the leader's own sync completes, and start a read round for the
@@ -302,8 +302,9 @@ class Leader:
             self._start_round()
             self._send_round_to_fastest()
             self._confirm_round()  # the leader alone may be a quorum
-        for replica, commit in self._commit_notifications_due():
-            self._send_commit(replica, commit)
+        for replica, progress in self.followers.items():
+            if self._needs_commit(progress):
+                self._send_commit(replica, min(core.commit, progress.matched))
 
     def matched(self) -> dict[ReplicaId, int]:
         """Return, by replica id, the highest log index that each replica has stored durably. The
@@ -412,20 +413,20 @@ class Leader:
         entries = entries[: max(0, end - previous)]
         return AppendRequest(self.core.term, previous, term, entries, self.core.commit)
 
-    def _commit_notifications_due(self) -> Iterator[tuple[ReplicaId, int]]:
-        """Yield (follower, commit index) for each watched follower that needs a notification. The
-        others learn the index from the next append or tick.
+    def _needs_commit(self, progress: Progress) -> bool:
+        """Return whether a follower must be notified of the commit index now, instead of learning
+        it from the next append or tick.
         """
-        commit = self.core.commit
+        # Skipping followers without watches saves one message per write when writes arrive one at a
+        # time.
+        if not progress.watched:
+            return False
+        core = self.core
         # Wait until the whole log is committed, because until then later append requests carry the
         # commit index. Also wait until the whole log is applied, so that the replies to the
         # leader's own clients are sent first.
-        if commit == self.core.log.last_index == self.core.applied_index:
-            for replica, progress in self.followers.items():
-                # Skipping followers without watches saves one message per write when writes arrive
-                # one at a time.
-                if progress.watched and progress.sent_commit < min(commit, progress.matched):
-                    yield replica, min(commit, progress.matched)
+        is_settled = core.commit == core.log.last_index == core.applied_index
+        return is_settled and progress.sent_commit < min(core.commit, progress.matched)
 
     def _send_commit(self, replica: ReplicaId, commit: int) -> None:
         """Send `commit` only once, because the next heartbeat repeats the index."""
@@ -603,14 +604,13 @@ class Leader:
         index = quorum_index(core.log.configuration, self.matched())
         if index <= core.commit or core.log.term_of(index) != core.term:
             return
-        newly_committed = core.log.entries(core.commit + 1, index)
-        self.uncommitted_bytes -= sum(map(entry_bytes, newly_committed))
+        for entry in core.log.entries(core.commit + 1, index):
+            self.uncommitted_bytes -= entry_bytes(entry)
         assert self.uncommitted_bytes >= 0, "an entry was committed twice"
         core.commit_to(index)
         # Learners get only committed entries, so there is now more to send to them.
         self._replication_due |= bool(core.log.configuration.learners)
-        removed = core.replica not in core.log.configuration.all_voters()
-        if removed and core.log.configuration_index <= index:
+        if not core.is_voter() and core.log.configuration_index <= index:
             # This leader has committed its own removal. It sends the commit index to the followers,
             # and then steps down (Raft paper, section 6).
             for replica, progress in self.followers.items():

@@ -9,10 +9,11 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from kvorum_server.types import Configuration, Entry, EntryKind, SnapshotMeta
 
-ENTRY_OVERHEAD_BYTES = 64
+ENTRY_OVERHEAD_BYTES: Final = 64
 """Approximate size of an entry without its payload, in memory and in messages."""
 
 

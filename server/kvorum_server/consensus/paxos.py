@@ -5,6 +5,7 @@ This is the protocol of "Paxos Made Simple" (Lamport, 2001) and "Paxos Made Live
 """
 
 from collections.abc import Mapping
+from typing import Final
 
 from kvorum_server.consensus.candidate import Candidate
 from kvorum_server.consensus.core import ConsensusCore
@@ -20,7 +21,7 @@ from kvorum_server.types import (
     VoteResponse,
 )
 
-REPLICAS_MAX = 1_000_000
+REPLICAS_MAX: Final = 1_000_000
 """The exclusive upper bound on replica ids. It is large because ids are never reused.
 
 A Paxos term is ``round * REPLICAS_MAX + replica``. For example, 3000002 is round 3 of replica 2.

@@ -68,13 +68,9 @@ class Progress:
     """The follower's latest report of ``ConsensusCore.is_behind``."""
 
     def may_send(self, inflight_max: int) -> bool:
-        match self.state:
-            case ProgressState.PROBE:
-                return not self.probing
-            case ProgressState.REPLICATE:
-                return len(self.inflight) < inflight_max
-            case ProgressState.SNAPSHOT:
-                return False
+        if self.state is ProgressState.REPLICATE:
+            return len(self.inflight) < inflight_max
+        return self.state is ProgressState.PROBE and not self.probing
 
     def sent(self, last_index: int) -> None:
         """Record that an append request with entries up to `last_index` was sent to the follower.

@@ -7,7 +7,7 @@ has no quorum, so a replica without a configuration cannot decide anything.
 """
 
 import enum
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from itertools import combinations
 
@@ -71,10 +71,10 @@ def has_quorum(configuration: Configuration, replicas: Collection[ReplicaId]) ->
     >>> has_quorum(joint, {3, 4, 5}), has_quorum(joint, {2, 3, 4})
     (False, True)
     """
-    return all(
-        _count(half, replicas) >= write_quorum(configuration, len(half))
-        for half in halves(configuration)
-    )
+    for half in halves(configuration):
+        if _count(half, replicas) < write_quorum(configuration, len(half)):
+            return False
+    return True
 
 
 def can_elect(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
@@ -156,23 +156,26 @@ def _count(half: tuple[ReplicaId, ...], replicas: Collection[ReplicaId]) -> int:
     return sum(voter in replicas for voter in half)
 
 
-def quorum_index(configuration: Configuration, matched: Mapping[ReplicaId, int]) -> int:
+def quorum_index(configuration: Configuration, matched: dict[ReplicaId, int]) -> int:
     """Return the highest index stored on a quorum, given each replica's `matched` index.
 
     >>> quorum_index(Configuration.initial((11, 22, 33)), {1: 7, 2: 5, 3: 2})
     5
     """
-    return min(
-        _half_index(half, write_quorum(configuration, len(half)), matched)
-        for half in halves(configuration)
-    )
+    index = _half_index(configuration, configuration.voters, matched)
+    if configuration.is_joint:
+        return min(index, _half_index(configuration, configuration.outgoing, matched))
+    return index
 
 
-def _half_index(half: tuple[ReplicaId, ...], quorum: int, matched: Mapping[ReplicaId, int]) -> int:
+def _half_index(
+    configuration: Configuration, half: tuple[ReplicaId, ...], matched: dict[ReplicaId, int]
+) -> int:
     if not half:
         return 0
-    held = sorted(matched.get(voter, 0) for voter in half)
-    return held[len(half) - quorum]
+    held = [matched.get(voter, 0) for voter in half]
+    held.sort()
+    return held[len(half) - write_quorum(configuration, len(half))]
 
 
 @dataclass(slots=True)

@@ -90,7 +90,9 @@ class ReadRounds:
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
         # Round ids are never reused (see `boot` and `counter`), so a delayed response from an
         # earlier term or process never matches (etcd issue 20418 and related issues).
-        if self.round is not NO_ROUND and round == self.round:
+        own = self.round
+        # The fields are compared here, because the `__eq__` of a dataclass is not compiled.
+        if own is not NO_ROUND and round.counter == own.counter and round.boot == own.boot:
             self._acknowledged.add(replica)
 
     def confirmed(self, configuration: Configuration) -> list[ReadReady]:

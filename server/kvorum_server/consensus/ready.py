@@ -37,6 +37,10 @@ class ReadReady:
     token: int
     index: int | None
 
+    def __init__(self, token: int, index: int | None) -> None:
+        self.token = token
+        self.index = index
+
 
 @dataclass(frozen=True, slots=True)
 class RoleChange:

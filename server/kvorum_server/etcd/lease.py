@@ -7,6 +7,7 @@ partition.
 import asyncio
 import contextlib
 import math
+from typing import Final
 
 from kvorum import KvorumError
 from kvorum_proto import command_pb2 as wire
@@ -17,9 +18,9 @@ from kvorum_server.etcd.errors import EtcdError
 from kvorum_server.etcd.renewals import Renewals
 from kvorum_server.gateway.statuses import LEASE_TTL_TOO_LARGE, TIMED_OUT
 
-TTL_SECONDS_MIN = 2
+TTL_SECONDS_MIN: Final = 2
 """The minimum TTL of a lease. As in etcd, a shorter requested TTL is rounded up to this value."""
-UNKNOWN_TTL = -1
+UNKNOWN_TTL: Final = -1
 """The TTL that etcd reports for a lease that has ended or never existed."""
 POLL_SECONDS = 0.02
 """How often a revoke call checks whether the remaining keys of a large lease have been deleted."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from typing import Final
 
 from kvorum import Busy, Compacted
 from kvorum_proto import command_pb2 as wire
@@ -15,10 +16,10 @@ from kvorum_server.etcd.writes import MissingRead
 from kvorum_server.gateway.statuses import COMPACTED, FUTURE_REVISION
 from kvorum_server.transport.status import Status
 
-MEDIUM_READS_MAX = 8
+MEDIUM_READS_MAX: Final = 8
 """The maximum number of multi-page range responses that a node builds concurrently."""
 
-MEDIUM_BYTES = 8 << 20
+MEDIUM_BYTES: Final = 8 << 20
 """A response above this size is *large*. A node builds only one at a time."""
 
 

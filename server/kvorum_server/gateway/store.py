@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from google.protobuf.message import Message
 
@@ -29,13 +29,13 @@ from kvorum_server.gateway.subscription import EventEncoder
 from kvorum_server.gateway.watch_call import GrpcOutput, encode_changes, serve_watch
 from kvorum_server.transport.http2.task_call import TaskCall
 
-MESSAGE_BYTES = 256 << 10
+MESSAGE_BYTES: Final = 256 << 10
 """A streamed message is sent when it reaches this size.
 
 Even with one more item of the default ``value_bytes_max``, the message stays below the 4 MiB that
 most clients accept.
 """
-TXN_RESULT_BYTES_MAX = 4 << 20
+TXN_RESULT_BYTES_MAX: Final = 4 << 20
 """The limit for a txn's response after its truncated reads are completed."""
 
 Serve: TypeAlias = Callable[[Backend, bytes, TaskCall], Awaitable[None]]

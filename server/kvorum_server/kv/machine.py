@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 from kvorum_proto.command_pb2 import (
     Compact,
@@ -115,7 +115,7 @@ NO_COMMAND = Rejection(
 NO_LIMITS = UserLimits()
 OVERDUE_KEYS_FORMAT = rows_format(OVERDUE_KEYS_LEVEL)
 
-RECENT_DELETE_BYTES = 256
+RECENT_DELETE_BYTES: Final = 256
 """The memory for ``RecentDeletes``, per row of ``scan_slice_rows``. The two are proportional
 because a scan reads all recent deletes in one step.
 """

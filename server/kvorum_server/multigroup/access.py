@@ -13,6 +13,7 @@ group's leader denies (see ``Access.authorizer``).
 
 from collections.abc import Mapping
 from functools import partial
+from typing import Final
 
 from kvorum_proto.command_pb2 import (
     UNAUTHENTICATED,
@@ -51,12 +52,12 @@ from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
-STALE_MS_MAX = 10_000
+STALE_MS_MAX: Final = 10_000
 """How long a node uses accounts that it cannot confirm. The actual limit is at least
 ``STALE_TIMEOUTS`` times the maximum election timeout.
 """
-STALE_TIMEOUTS = 10
-RENEWALS_MAX = 1000
+STALE_TIMEOUTS: Final = 10
+RENEWALS_MAX: Final = 1000
 """The most token renewals in one command. The remaining tokens are renewed at their next use."""
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
 

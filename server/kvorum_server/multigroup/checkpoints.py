@@ -7,7 +7,7 @@ runs at a time, in a worker thread, and it serves all requests made before it st
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum_server.config import Config
 from kvorum_server.replica.outbox import Outbox
@@ -17,10 +17,10 @@ from kvorum_server.types import GroupId
 if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
-FULL_DISK_MS = 1000
+FULL_DISK_MS: Final = 1000
 """Interval between checkpoints while the disk is full."""
 
-PAUSED_MS = 5000
+PAUSED_MS: Final = 5000
 """The same interval while deletes are paused (see ``kv/commands/space_admission.py``). It is longer
 because a flush during a pause would write copies of deleted values to the full disk.
 """
@@ -49,6 +49,10 @@ class Checkpoints:
     def __init__(self, config: Config, replicas: Mapping[GroupId, "Replica"]) -> None:
         self._config = config
         self._replicas = replicas
+        # Copies, because every turn needs them, and compiled code reads `Config` slowly.
+        self._age_ms = config.checkpoint_age_ms
+        self._bytes_max = min(config.checkpoint_bytes, config.log_bytes_max)
+        self._entries_max = config.checkpoint_entries
         self._last_flush = 0
         self._in_flight: list[Action] | None = None
         """The actions of the running flush, or None. ``_waiting`` has those of the next flush."""
@@ -113,22 +117,23 @@ class Checkpoints:
         """
         if self._begun_at is None:
             self._begun_at = now
-        config = self._config
         full_disk_ms = PAUSED_MS if self._deletes_are_paused else FULL_DISK_MS
         elapsed_ms = now - self._begun_at
-        has_old_entries = self._log_entries > 0 and elapsed_ms >= config.checkpoint_age_ms
+        has_old_entries = self._log_entries > 0 and elapsed_ms >= self._age_ms
         # Deleted data frees its space only after a checkpoint.
         may_free_space = self._is_disk_full and self._has_rows and elapsed_ms >= full_disk_ms
         due = (
-            self._log_bytes >= min(config.checkpoint_bytes, config.log_bytes_max)
-            or self._log_entries >= config.checkpoint_entries
+            self._log_bytes >= self._bytes_max
+            or self._log_entries >= self._entries_max
             or has_old_entries
             or self._is_overdue
             or self._is_requested
             or may_free_space
         )
-        if not due or self._wanted:
-            return
+        if due and not self._wanted:
+            self._start(now)
+
+    def _start(self, now: int) -> None:
         self._wanted = True
         self.started += 1
         self._is_overdue = self._has_rows = self._is_requested = False

@@ -10,10 +10,10 @@ call and names the leader, if it knows one.
 A call from a node to itself is queued, and handled in the next ``ReplicaManager.turn``.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum_proto.command_pb2 import (
     BUSY,
@@ -34,25 +34,25 @@ from kvorum_server.types import Envelope, GroupAnswer, GroupCall, GroupId, NodeI
 if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
-HOPS_MAX = 3
+HOPS_MAX: Final = 3
 """The number of nodes that one call tries in order to reach the leader."""
 
-RETRY_TICKS_MIN = 20
+RETRY_TICKS_MIN: Final = 20
 """The minimum wait before an unanswered call is retried (see ``_adapt_retry_interval``)."""
 
-EARLY_RETRIES_MAX = 32
+EARLY_RETRIES_MAX: Final = 32
 """The number of dropped calls to one group that are retried at the next tick. Further calls wait
 for the retry interval, because a group without a leader rejects them all again.
 """
 
-CALL_TIMEOUT_TICKS = 120
+CALL_TIMEOUT_TICKS: Final = 120
 """The age at which a call is forgotten. The actual limit is at least three election timeouts.
 
 This is longer than ``RETRY_TICKS_MIN`` because a response can take two round trips on a slow
 network: one to the leader, and one from the leader to its followers.
 """
 
-FOLLOW_UPS_MAX = 1024
+FOLLOW_UPS_MAX: Final = 1024
 """The limit on a partition's queued or uncommitted follow-ups of one type. A *follow-up* records
 another group's response, such as a transaction's outcome, in the partition's own log.
 """
@@ -163,9 +163,12 @@ class GroupRequests:
         # the client look inactive.
         log_time = replica.log_time - replica.commit_delay_ms
         wanted = replica.machine.deferred_requests(log_time, in_flight, self._directory.level)
-        if not wanted:
-            return
+        if wanted:
+            self._send_deferred(replica, wanted, retry_at, outbox)
 
+    def _send_deferred(
+        self, replica: "Replica", wanted: Iterable[DeferredRequest], retry_at: int, outbox: Outbox
+    ) -> None:
         def on_result(deferred: DeferredRequest, result: Result) -> None:
             # A follow-up stays queued until the log accepts it.
             command = deferred.conclude(result)
@@ -177,7 +180,7 @@ class GroupRequests:
                     self._activate(replica)
 
         for deferred in wanted:
-            in_flight[deferred.name] = retry_at
+            self._deferred_requests[deferred.name] = retry_at
             self.call(
                 deferred.group,
                 deferred.command,
@@ -282,6 +285,8 @@ class GroupRequests:
 
     def send_responses(self, outbox: Outbox) -> None:
         """Move the results of incoming calls from ``outbox.replies`` into GroupAnswer messages."""
+        if not outbox.replies:
+            return
         for connection, group in [place for place in outbox.replies if place[0] == NODES]:
             reply = outbox.replies.pop((connection, group))
             for request, result in zip(reply.ids, reply.results, strict=True):

@@ -12,7 +12,7 @@ can be enabled.
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvorum_proto.command_pb2 import (
     GroupReport,
@@ -57,7 +57,7 @@ from kvorum_server.types import (
     SnapshotChunk,
 )
 
-ORPHAN_TIMEOUTS = 30
+ORPHAN_TIMEOUTS: Final = 30
 """Election timeouts without leader contact after which a partition's learner may be deleted."""
 
 REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
@@ -66,7 +66,7 @@ REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
 ``IDLE_REPORT_TICKS`` applies while the node leads no group and the catalog is unchanged.
 """
 
-TOKEN_KEY_BYTES = 32
+TOKEN_KEY_BYTES: Final = 32
 
 ONLY_PARTITION: GroupId = 1
 """The group id of the partition in a cluster that has only one."""

@@ -255,19 +255,18 @@ class ReplicaManager:
             self._reclaims.clean()
         for event in events:
             self._handle(event, outbox)
-        active = self._active.values()
-        for replica in active:
+        for replica in self._active.values():
             if replica.requests.has_waiting:
                 self._count_sharers(replica)
                 replica.requests.admit_waiting(self._level, self.access.authorizer, outbox)
             if replica.requests.has_new:
                 replica.requests.propose(self._level, outbox)
-        self._drain(list(active), outbox)
+        self._drain(list(self._active.values()), outbox)
         self._drain(self._apply(outbox), outbox)
         if len(self._overlay):
             self.checkpoints.rows_changed()
-        self._overlay.flush()
-        for replica in active:
+            self._overlay.flush()
+        for replica in self._active.values():
             if replica.is_leader:
                 self._group_requests.run_deferred_requests(replica, outbox)
             replica.state_check.start_hashing(self._overlay.engine, replica.space)
@@ -308,14 +307,17 @@ class ReplicaManager:
         self._skipper.skip(ticks)
 
     def _deactivate_idle(self) -> None:
-        self._skipper.check_after_turn(self._active.values())
+        self._skipper.check_after_turn(self._active)
+        if not self._active:
+            return
         busy = [
             replica
             for replica in self._active.values()
             if replica.has_work or self._can_apply(replica)
         ]
-        # Rotate the order, because all groups share one `TurnBudget`.
-        self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
+        if len(busy) > 1:
+            busy.append(busy.pop(0))  # rotate the order, because all groups share one `TurnBudget`
+        self._active = {replica.group: replica for replica in busy}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
         """Apply committed entries, and return the replicas that applied any."""
@@ -377,22 +379,27 @@ class ReplicaManager:
         return [self._activate(replica) for replica in self.replicas.values()]
 
     def _handle(self, event: Event, outbox: Outbox) -> None:
+        # The frequent events avoid `match`, whose class patterns mypyc compiles to generic calls.
+        if isinstance(event, Received):
+            for envelope in event.envelopes:
+                self._receive(event.peer, envelope, outbox)
+        elif isinstance(event, Appended):
+            self._confirm(event.write, outbox)
+        elif isinstance(event, Proposed):
+            replica = self._find(event.connection, event.group, event.ids, outbox)
+            if replica is not None:
+                self._count_sharers(replica)
+                replica.requests.submit(event, self._level, self.access.authorizer, outbox)
+        elif isinstance(event, Queried):
+            replica = self._find(event.connection, event.group, event.ids, outbox)
+            if replica is not None:
+                authorizer = self.access.authorizer(event, replica)
+                replica.requests.submit_queries(event, self._level, authorizer, outbox)
+        else:
+            self._handle_node_event(event, outbox)
+
+    def _handle_node_event(self, event: Event, outbox: Outbox) -> None:
         match event:
-            case Received():
-                for envelope in event.envelopes:
-                    self._receive(event.peer, envelope, outbox)
-            case Appended():
-                self._confirm(event.write, outbox)
-            case Proposed():
-                replica = self._find(event.connection, event.group, event.ids, outbox)
-                if replica is not None:
-                    self._count_sharers(replica)
-                    replica.requests.submit(event, self._level, self.access.authorizer, outbox)
-            case Queried():
-                replica = self._find(event.connection, event.group, event.ids, outbox)
-                if replica is not None:
-                    authorizer = self.access.authorizer(event, replica)
-                    replica.requests.submit_queries(event, self._level, authorizer, outbox)
             case Ticked():
                 self._tick(event, outbox)
             case PeerConnected():

@@ -17,6 +17,7 @@ A node over its quota differs from a node with a full disk in two ways:
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Mapping
+from typing import Final
 
 from kvorum_server.config import MIB, Config
 from kvorum_server.events import Ticked
@@ -27,10 +28,10 @@ from kvorum_server.storage.disk_space import SpaceStatus, resume_bytes
 from kvorum_server.storage.engine import Engine
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
-RESUME_PERCENT = 95
+RESUME_PERCENT: Final = 95
 """Writes resume below this share of the quota, so that the node does not switch back and forth."""
 
-FLUSH_MS = 500
+FLUSH_MS: Final = 500
 """The minimum interval between the early flushes of a node near its quota."""
 
 QUOTA_EXCEEDED = "storage quota exceeded"
@@ -38,23 +39,23 @@ QUOTA_EXCEEDED = "storage quota exceeded"
 this text.
 """
 
-GARBAGE_BYTES_MIN = 8 * MIB
-GARBAGE_DIVISOR = 4
+GARBAGE_BYTES_MIN: Final = 8 * MIB
+GARBAGE_DIVISOR: Final = 4
 """The files are rewritten if one in this many bytes is garbage, which bounds the cost per freed
 byte.
 """
 
-UNDO_VOLUME_PERCENT = 5
-UNDO_QUOTA_PERCENT = 10
+UNDO_VOLUME_PERCENT: Final = 5
+UNDO_QUOTA_PERCENT: Final = 10
 """The undo budget is limited to these shares of the volume and of the quota."""
 
-UNDO_END_PERCENT = 80
+UNDO_END_PERCENT: Final = 80
 """The use of the quota at which the undo budget reaches 0, well before writes are rejected."""
 
-SHARE_MS = 250
+SHARE_MS: Final = 250
 """The minimum interval at which the undo budget is recomputed and divided among the partitions."""
 
-SHORTAGE_MS = 10_000
+SHORTAGE_MS: Final = 10_000
 """How long space must stay short before the undo budget shrinks. The delay exists because discarded
 history cannot be brought back.
 """

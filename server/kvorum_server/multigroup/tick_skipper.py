@@ -8,8 +8,6 @@ conditions for replicas are in this module. ``ReplicaManager.skippable_ticks`` a
 those for the whole node.
 """
 
-from collections.abc import Collection
-
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.follower import Follower
@@ -19,6 +17,7 @@ from kvorum_server.multigroup.membership import MembershipManager
 from kvorum_server.multigroup.replica_registry import ReplicaRegistry
 from kvorum_server.multigroup.writes import Writes
 from kvorum_server.replica.replica import Replica
+from kvorum_server.types import GroupId
 
 
 class TickSkipper:
@@ -53,11 +52,11 @@ class TickSkipper:
     def check(self, replica: Replica) -> None:
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
-    def check_after_turn(self, active: Collection[Replica]) -> None:
+    def check_after_turn(self, active: dict[GroupId, Replica]) -> None:
         if self._writes:
             self._is_idle = False
         if self._is_idle:
-            for replica in active:
+            for replica in active.values():
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
@@ -69,9 +68,11 @@ class TickSkipper:
         if not self._is_idle or self._writes or self._group_requests.has_pending:
             return 0
         now = self._replicas.ticks
-        replicas = self._replicas.by_group.values()
-        intervals = [replica.consensus.heartbeat_interval for replica in replicas]
-        interval = min(filter(None, intervals), default=0)
+        interval = 0
+        for replica in self._replicas.by_group.values():
+            own = replica.consensus.heartbeat_interval
+            if own and (not interval or own < interval):
+                interval = own
         if interval:
             # Heartbeats are sent at the multiples of the interval. Skip the ticks before the next.
             ticks = interval - 1 - now % interval
@@ -80,7 +81,7 @@ class TickSkipper:
             # sleep must also end before any election timeout. Otherwise the heartbeats of one group
             # could renew the sleep again and again, and so delay the election of another group.
             ticks = self._skipped_max
-            for replica in replicas:
+            for replica in self._replicas.by_group.values():
                 ticks = min(ticks, replica.consensus.times_out_at - now - 1)
         return max(0, min(ticks, self._membership.ticks_until_check - 1))
 

@@ -7,7 +7,7 @@ Events are delivered at the end of a turn, after the applied rows have been writ
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum_proto.command_pb2 import (
     BUSY,
@@ -36,7 +36,7 @@ from kvorum_server.types import GroupId
 if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
-BUSY_RETRY_MS = 1000
+BUSY_RETRY_MS: Final = 1000
 
 
 @dataclass(slots=True)
@@ -300,7 +300,7 @@ class WatchManager:
 
     @property
     def has_work(self) -> bool:
-        return any(
+        return bool(self._groups) and any(
             (changes := self._changes(group)) is not None
             and watches.has_work(changes)
             and not self._replicas[group].machine.unfinished

@@ -523,7 +523,8 @@ class Node:
             pass
         ended_at = boot_time()
         self._instruments.record_turn(effects, begun_at, ended_at)
-        self._write_audit_records(effects.audit_records)
+        if effects.audit_records:
+            self._write_audit_records(effects.audit_records)
         self._slow_requests.check(effects.served, ended_at)
         self._close_revoked()
 

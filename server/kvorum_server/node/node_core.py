@@ -9,7 +9,7 @@ virtual ones. Any exception from a method stops the node.
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvorum_proto.kv_pb2 import ServerHello
 from kvorum_server.clients.client_streams import ClientStreams
@@ -47,15 +47,15 @@ from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import DiskRead, OperatorLog
 
-SECOND_TICKS = 40
+SECOND_TICKS: Final = 40
 """The interval of infrequent checks: one second at the default ``tick_ms``."""
 
-SHORTAGE_TICKS = 4
+SHORTAGE_TICKS: Final = 4
 """The interval of disk checks while less than ``SHORTAGE_BYTES`` is usable, because writes could
 fill that space between two of the infrequent checks.
 """
 
-SHORTAGE_BYTES = 512 * MIB
+SHORTAGE_BYTES: Final = 512 * MIB
 
 ADDRESS_GRACE_TICKS = 10 * SECOND_TICKS
 """For this long after startup, a node does not take over another member's registered address, so
@@ -68,7 +68,7 @@ idle node wakes up at least once per second. The interval is slightly shorter, s
 a second apart both run the work.
 """
 
-HELLO_TICKS = 8
+HELLO_TICKS: Final = 8
 """The interval at which the ``ServerHello`` for clients is refreshed."""
 
 

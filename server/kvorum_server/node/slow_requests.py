@@ -1,6 +1,7 @@
 """Logs slow requests with a breakdown of their latency."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -19,7 +20,7 @@ from kvorum_proto.shorten import shorten
 from kvorum_server.events import Served
 from kvorum_server.types import OperatorLog
 
-LINES_PER_SECOND = 5
+LINES_PER_SECOND: Final = 5
 """A rate limit, so that a node on which every request is slow does not flood its log."""
 
 

@@ -16,7 +16,7 @@ because that is faster than iterating over the field.
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
@@ -56,7 +56,7 @@ from kvorum_server.types import (
     VoteResponse,
 )
 
-SNAPSHOT_FORMAT = 1
+SNAPSHOT_FORMAT: Final = 1
 
 _ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 

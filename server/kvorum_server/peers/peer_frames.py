@@ -8,7 +8,7 @@ from typing import Final
 
 from kvorum_server.peers.codec import encode_frame
 from kvorum_server.peers.layouts import pack
-from kvorum_server.replica.outbox import URGENT
+from kvorum_server.replica.outbox import is_urgent
 from kvorum_server.types import (
     AppendRequest,
     Envelope,
@@ -55,13 +55,13 @@ def encode_envelopes(envelopes: list[Envelope], uses_layouts: bool) -> bytes:
 
 
 def encode_packets(packets: list[Packet], uses_layouts: bool = True) -> list[bytes]:
-    """Return the frames for `packets`: first those that are already encoded, then the `URGENT`
+    """Return the frames for `packets`: first those that are already encoded, then the urgent
     messages, such as votes and heartbeats, and then the other messages.
     """
     frames = [packet for packet in packets if isinstance(packet, bytes)]
     envelopes = [envelope for packet in packets if isinstance(packet, list) for envelope in packet]
     if len(packets) > 1:  # a single turn's packet is already sorted
-        envelopes.sort(key=lambda envelope: not isinstance(envelope.message, URGENT))
+        envelopes.sort(key=lambda envelope: not is_urgent(envelope.message))
     part: list[Envelope] = []
     size = 0
     for envelope in envelopes:

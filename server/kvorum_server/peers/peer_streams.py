@@ -22,7 +22,7 @@ If this node dials an address and reaches a different node than expected, it rea
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerFrame, PeerHello
@@ -61,7 +61,7 @@ ACCEPT_GRACE_SECONDS = 0.03
 """The time that a peer gets to dial this node again, in addition to a random delay."""
 FALLBACK_DIAL_SECONDS = 4.0
 """How often a node dials a disconnected peer that is responsible for dialling."""
-WARNINGS_MAX = 256
+WARNINGS_MAX: Final = 256
 """The number of warnings that are remembered so that they are not logged again."""
 
 # The gRPC status codes with which a peer stream can end.

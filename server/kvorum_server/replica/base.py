@@ -8,6 +8,7 @@ A ``typing.Protocol`` would also work, but calls through it are slower when comp
 """
 
 from collections.abc import Callable
+from typing import Final
 
 from kvorum_proto.command_pb2 import NOT_LEADER, Error, Result
 from kvorum_server.consensus.core import ConsensusCore
@@ -31,7 +32,7 @@ from kvorum_server.types import (
     SnapshotMeta,
 )
 
-UNKNOWN_SENDERS_MAX = 16
+UNKNOWN_SENDERS_MAX: Final = 16
 """The maximum number of replicas outside the configuration whose nodes are remembered."""
 
 

@@ -11,6 +11,7 @@ to handle it.
 """
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -51,17 +52,17 @@ from kvorum_server.state_machine import StateMachine
 NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup", "renew_tokens"})
 """Internal commands that only other nodes may send."""
 
-SMALL_BATCH_BYTES = 16 << 10
+SMALL_BATCH_BYTES: Final = 16 << 10
 """A larger batch has the lengths of its lists checked before it is authorized, because authorizing
 an oversized command could block the node.
 """
 
-DRAIN_MS = 250
+DRAIN_MS: Final = 250
 """An estimate of the time that a node needs to process a full request queue."""
 
 RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
 
-WORK_RANGE_DIVISOR = 8
+WORK_RANGE_DIVISOR: Final = 8
 """Most ranges are small. If admission assumed the largest size, only a few range deletes could be
 in flight, which would limit their rate on a slow disk or network.
 """

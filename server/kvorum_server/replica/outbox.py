@@ -33,17 +33,6 @@ from kvorum_server.types import (
     VoteResponse,
 )
 
-URGENT: Final = (
-    FitnessReport,
-    PreVoteRequest,
-    PreVoteResponse,
-    VoteRequest,
-    VoteResponse,
-    HeartbeatRequest,
-    HeartbeatResponse,
-)
-"""Messages that are placed first in a frame, because delaying them can cause an election."""
-
 SLICES_PER_TURN: Final = 4
 """The rows that all range queries may read in a turn, as a multiple of ``scan_slice_rows``."""
 
@@ -146,8 +135,12 @@ class Outbox:
 
     def send(self, peer: NodeId, envelope: Envelope) -> None:
         """Queue a message for `peer` that need not wait for a sync."""
-        lane = self.urgent if isinstance(envelope.message, URGENT) else self.messages
-        lane.setdefault(peer, []).append(envelope)
+        lane = self.urgent if is_urgent(envelope.message) else self.messages
+        queued = lane.get(peer)
+        if queued is None:
+            lane[peer] = [envelope]
+        else:
+            queued.append(envelope)
 
     def send_message(
         self, peer: NodeId, group: GroupId, source: ReplicaId, target: ReplicaId, message: Message
@@ -198,17 +191,28 @@ class Outbox:
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Copy the output into `effects`, except the audit records, ``records``, and the messages
-        and callbacks that wait for a sync.
+        """Move the output into `effects`, except the audit records, ``records``, and the messages
+        and callbacks that wait for a sync. The outbox must not be used afterwards.
         """
-        for peer, envelopes in self.urgent.items():
-            effects.messages[peer] = envelopes
-        for peer, envelopes in self.messages.items():
-            effects.messages.setdefault(peer, []).extend(envelopes)
-        effects.replies.extend(self.replies.values())
-        effects.watched.extend(self.watchers.values())
-        effects.transitions.extend(self.transitions)
+        if self.urgent:
+            effects.messages = self.urgent
+            for peer, envelopes in self.messages.items():
+                effects.messages.setdefault(peer, []).extend(envelopes)
+        else:
+            effects.messages = self.messages
+        for reply in self.replies.values():
+            effects.replies.append(reply)
+        for watched in self.watchers.values():
+            effects.watched.append(watched)
+        effects.transitions = self.transitions
         effects.reads = self.reads
         effects.log_reads = self.log_reads
         effects.served = self.served.take()
         effects.refusals = self.refusals
+
+
+def is_urgent(message: Message) -> bool:
+    """Return whether `message` goes first in a frame, because a delay can cause an election."""
+    is_heartbeat = isinstance(message, (HeartbeatRequest, HeartbeatResponse, FitnessReport))
+    is_vote = isinstance(message, (PreVoteRequest, PreVoteResponse, VoteRequest, VoteResponse))
+    return is_heartbeat or is_vote

@@ -298,7 +298,7 @@ class ReadQueue:
     @property
     def has_work(self) -> bool:
         """Whether any query can run now, without waiting for a sweep or for the disk."""
-        if self._replica.machine.unfinished:
+        if not self.waiting or self._replica.machine.unfinished:
             return False
         if self._points.is_ready and not self._points_ahead.is_waiting():
             return True

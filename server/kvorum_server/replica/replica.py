@@ -172,14 +172,19 @@ class Replica(ReplicaBase):
         if identity is None:
             self._remember_sender(source, peer)
         message = envelope.message
-        if isinstance(message, RAFT_REQUEST_TYPES) and self.applied_configuration.has_lost(source):
+        if self.applied_configuration.has_lost(source) and isinstance(message, RAFT_REQUEST_TYPES):
             self.send(source, ReplicaRemoved(source), outbox)
             return
+        # The frequent messages avoid `match`, which is slow when compiled.
+        if isinstance(message, (AppendRequest, HeartbeatRequest, HeartbeatResponse)):
+            self.consensus.step(source, message)
+            return
+        if isinstance(message, AppendResponse):
+            self.consensus.step(source, message)
+            if not message.accepted:
+                self.transfers.catch_ups.rejected(source, message)
+            return
         match message:
-            case AppendRequest() | AppendResponse() | HeartbeatRequest() | HeartbeatResponse():
-                self.consensus.step(source, message)  # the most common messages
-                if isinstance(message, AppendResponse) and not message.accepted:
-                    self.transfers.catch_ups.rejected(source, message)
             case ReadIndexRequest() | ReadIndexResponse():
                 self.consensus.step(source, message)
             case SnapshotChunk():

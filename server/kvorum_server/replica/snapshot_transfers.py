@@ -4,6 +4,7 @@ The chunk protocol is in ``snapshot_stream.py``.
 """
 
 from collections.abc import Callable
+from typing import Final
 
 from kvorum_server.config import Config
 from kvorum_server.replica.base import ReplicaBase
@@ -24,16 +25,16 @@ from kvorum_server.types import (
     SnapshotWanted,
 )
 
-CHUNKS_PER_TURN = 4
+CHUNKS_PER_TURN: Final = 4
 """The limit for each follower, which keeps a turn short."""
 
-UNLIMITED = 1 << 62
+UNLIMITED: Final = 1 << 62
 """A budget that disables throttling."""
 
-CHUNKS_PER_TIMEOUT = 4
+CHUNKS_PER_TIMEOUT: Final = 4
 """The fewest chunks that throttling allows per ``snapshot_timeout_ticks``, to prevent a timeout."""
 
-SNAPSHOT_REQUEST_TICKS = 8
+SNAPSHOT_REQUEST_TICKS: Final = 8
 """The interval at which a rebuilding replica requests a snapshot."""
 
 
@@ -169,6 +170,8 @@ class SnapshotTransfers:
 
     @property
     def has_work(self) -> bool:
+        if not self._senders:
+            return False
         return self._budget > 0 and any(sender.can_produce for sender in self._senders.values())
 
     def acknowledged(self, source: ReplicaId, message: SnapshotResponse) -> None:

@@ -11,6 +11,7 @@ hashes to the current leader.
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from typing import Final
 
 from kvorum_proto.command_pb2 import HashState, Submission
 from kvorum_proto.levels import FORMAT_3_LEVEL
@@ -32,13 +33,13 @@ from kvorum_server.types import (
     StateHash,
 )
 
-RESEND_TICKS = 40
+RESEND_TICKS: Final = 40
 """The ticks after which a follower resends its hash, and a leader proposes a lost check again."""
 
-RESENDS = 10
+RESENDS: Final = 10
 """The number of times that a follower sends its hash for one check."""
 
-WAIT_TICKS_MIN = 40
+WAIT_TICKS_MIN: Final = 40
 """The leader waits for hashes for this long, plus twice the time that its own hash took."""
 
 LONG_HASH_MS, LONG_HASH_FACTOR = 60_000, 10
@@ -46,7 +47,7 @@ LONG_HASH_MS, LONG_HASH_FACTOR = 60_000, 10
 times apart. Continuous hashing would add latency and keep RocksDB from deleting obsolete files.
 """
 
-RECHECK_DIVISOR = 10
+RECHECK_DIVISOR: Final = 10
 """After a mismatch, the interval until the next check is divided by this factor."""
 
 

@@ -20,7 +20,7 @@ ERROR: Final = b"\n"
 
 
 def errors_in(results: list[bytes]) -> int:
-    return [result[:1] for result in results].count(ERROR)
+    return sum(result.startswith(ERROR) for result in results)
 
 
 class LogTimings:
@@ -109,4 +109,4 @@ class ServedRequests:
 
     def take(self) -> list[Served]:
         """Return the samples in order of creation, without clearing them."""
-        return list(self._of.values())
+        return list(self._of.values()) if self._of else []

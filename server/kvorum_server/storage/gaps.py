@@ -10,8 +10,9 @@ Tracking gaps is only an optimization. It does not change the result of a scan.
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
 from itertools import pairwise
+from typing import Final
 
-GAPS_MAX = 4096
+GAPS_MAX: Final = 4096
 """The most gaps that are tracked. If there are more, all are forgotten."""
 
 

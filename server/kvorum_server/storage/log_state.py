@@ -173,10 +173,10 @@ class LogState:
     def apply(self, record: Record) -> None:
         """Apply `record`, which must have passed :meth:`contradiction`."""
         match record:
-            case EntriesAppended(group, _, entries):
-                self.replicas[group].last_index = entries[-1].index
-            case HardStateChanged(group, _, hard_state):
-                self.replicas[group].hard_state = hard_state
+            case EntriesAppended():
+                self.replicas[record.group].last_index = record.entries[-1].index
+            case HardStateChanged():
+                self.replicas[record.group].hard_state = record.hard_state
             case CheckpointTaken(applied):
                 for group, index in applied:
                     if (state := self.replicas.get(group)) is not None:
@@ -395,7 +395,8 @@ class LiveEntries:
     def track(self, record: Record, state: LogState) -> None:
         """Account for an appended or replayed `record`, before it is applied to `state`."""
         match record:
-            case EntriesAppended(group, replica, entries):
+            case EntriesAppended():
+                group, replica, entries = record.group, record.replica, record.entries
                 appends = self._appends[next(reversed(self._appends))]
                 appends[group, replica] = appends.get((group, replica), 0) + 1
                 first = entries[0].index

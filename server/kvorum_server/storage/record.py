@@ -289,10 +289,10 @@ def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
     (<RecordKind.REPLICA_RETIRED: 9>, 7, 3)
     """
     match record:
-        case EntriesAppended(group, replica):
-            return RecordKind.ENTRIES_APPENDED, group, replica
-        case HardStateChanged(group, replica):
-            return RecordKind.HARD_STATE_CHANGED, group, replica
+        case EntriesAppended():
+            return RecordKind.ENTRIES_APPENDED, record.group, record.replica
+        case HardStateChanged():
+            return RecordKind.HARD_STATE_CHANGED, record.group, record.replica
         case CheckpointTaken():
             return RecordKind.CHECKPOINT_TAKEN, 0, 0
         case LogCut(group, replica):
@@ -320,7 +320,8 @@ def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
 
 
 def frame_of(record: Record) -> Frame:
-    return (*address(record), encode(record))
+    kind, group, replica = address(record)
+    return kind, group, replica, encode(record)
 
 
 def encode(record: Record) -> bytes:

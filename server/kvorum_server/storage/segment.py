@@ -51,6 +51,7 @@ _SEALED: Final = struct.Struct("<QQIB3xIQ")
 _POSITION_BYTES: Final = 16
 """The size of the segment number and offset in ``_SEALED``, which are not stored."""
 _HEAD: Final = struct.Struct("<IIB3xIQ")
+_HEAD_BYTES: Final = _HEAD.size
 _KIND_OFFSET: Final = 8
 _START: Final = struct.Struct("<Q")
 _CLAIM: Final = struct.Struct("<QQQ")
@@ -137,7 +138,7 @@ def check_prefix(data: bytes, number: int) -> None:
 
 def write_bytes(frames: Sequence[Frame]) -> int:
     """Return the size of a write of `frames`, including its claim."""
-    return _CLAIM_FRAME_BYTES + sum(_HEAD.size + len(body) for _, _, _, body in frames)
+    return _CLAIM_FRAME_BYTES + sum(_HEAD_BYTES + len(body) for _, _, _, body in frames)
 
 
 def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> bytes:
@@ -150,7 +151,7 @@ def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> byte
         parts.append(_CRC.pack(extend(extend(0, sealed), body)))
         parts.append(sealed[_POSITION_BYTES:])
         parts.append(body)
-        offset += _HEAD.size + len(body)
+        offset += _HEAD_BYTES + len(body)
     return b"".join(parts)
 
 

@@ -12,6 +12,7 @@ import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
+from typing import Final
 
 from kvorum_server.storage.disk import Disk, NoSpaceLeft
 from kvorum_server.storage.errors import DiskFailure, WalDamage, is_resource_shortage
@@ -42,10 +43,10 @@ from kvorum_server.types import Entry, GroupId, LogRead
 
 __all__ = ["SPARE_SEGMENTS", "Position", "Recovered", "RecoveredReplica", "WriteAheadLog"]
 
-SPARE_SEGMENTS = 2
+SPARE_SEGMENTS: Final = 2
 """On a full disk, the spare segments let the node still record operations that free space."""
 
-REWRITE_DIVISOR = 4
+REWRITE_DIVISOR: Final = 4
 """Entries are copied to free the oldest segment only if the segments that hold them make up at most
 ``1 / REWRITE_DIVISOR`` of the log.
 """

@@ -6,7 +6,7 @@ deterministic for any input.
 """
 
 from collections.abc import Callable, Iterable, MutableSequence
-from typing import Any
+from typing import Any, Final
 
 from kvorum_proto.command_pb2 import (
     Compare,
@@ -42,18 +42,18 @@ from kvorum_server.types import TO_THE_END
 
 RESERVED = b"\x00"
 
-TRANSACTION_NUMBER_BYTES = 16
+TRANSACTION_NUMBER_BYTES: Final = 16
 
-TXN_TOTAL_FACTOR = 8
+TXN_TOTAL_FACTOR: Final = 8
 """The limit on the compares and operations of a txn and its nested txns, as a multiple of
 ``transaction_operations_max``.
 """
 
-QUERY_KEYS_MAX = 16_384
+QUERY_KEYS_MAX: Final = 16_384
 """The limit on the keys and ranges in a query that validates or reserves them. A higher
 ``transaction_keys_max`` overrides this limit.
 """
-VALIDATED_READS_MAX = 1 << 18
+VALIDATED_READS_MAX: Final = 1 << 18
 """The single keys that a ``validate`` query may list as read, in addition to ``QUERY_KEYS_MAX``: as
 many as fit in the client library's largest request (2 MiB).
 """

@@ -12,14 +12,14 @@ postponed until they are unlocked.
 """
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.versions.mvcc import Versions
 from kvorum_server.types import TO_THE_END
 
-NOW = 1 << 64
+NOW: Final = 1 << 64
 """The ``Query.asked_at`` of a first attempt (see ``LockTable.may_read``). It is later than any log
 time, so every write lock counts.
 """

@@ -6,6 +6,7 @@ result includes the command's writes up to that operation; all writes of a txn s
 """
 
 import re
+from typing import Final
 
 from kvorum_proto.command_pb2 import (
     Compare,
@@ -40,8 +41,8 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-INTEGER_MIN = -(2**63)
-INTEGER_MAX = 2**63 - 1
+INTEGER_MIN: Final = -(2**63)
+INTEGER_MAX: Final = 2**63 - 1
 
 
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")

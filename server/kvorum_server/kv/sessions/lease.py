@@ -13,6 +13,7 @@ Applying a command never reads a node's clock.
 from collections.abc import Iterator
 from heapq import merge
 from itertools import islice
+from typing import Final
 
 from kvorum_proto.command_pb2 import CommandBatch, ErrorCode, LeaseKeepAlive, Put, Submission
 from kvorum_proto.levels import (
@@ -42,19 +43,19 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-ID_OFFSET_BITS = 36
+ID_OFFSET_BITS: Final = 36
 """The low bits of a generated lease id that do not depend on the partition."""
 
-ID_STEP_MAX = 1 << 20
+ID_STEP_MAX: Final = 1 << 20
 """The longest step in the search for an unused id, so that the id stays near the log index."""
 
-HEAP_POPS_MAX = 4096
+HEAP_POPS_MAX: Final = 4096
 """The most heap entries that one call of ``due`` examines, and the base size of a cleaning step."""
 
-ONLY_KEY_BYTES_MAX = 256
+ONLY_KEY_BYTES_MAX: Final = 256
 """The longest key that a lease keeps in memory."""
 
-TIMESTAMP_INTERVAL_MS = 3000
+TIMESTAMP_INTERVAL_MS: Final = 3000
 """How often an idle group with leases appends a log entry that records the time.
 
 After all nodes restart, the clock for leases resumes from the timestamp of the last entry. The time
@@ -62,7 +63,7 @@ that had passed since that entry is not counted, so leases expire later. This in
 extra delay.
 """
 
-IDLE_TIMESTAMP_INTERVAL_MS = 60_000
+IDLE_TIMESTAMP_INTERVAL_MS: Final = 60_000
 """The same interval for a partition that has been written to, but has no leases.
 
 Without these entries, a restart could set the log time back by days. Undo compares the log time

@@ -10,6 +10,8 @@ and the previous period, so it is retained for between one and two periods.
 The ids and results are in the storage engine. Only their total size is kept in memory.
 """
 
+from typing import Final
+
 from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, StoredLimits, Submission
 from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
@@ -18,13 +20,13 @@ from kvorum_server.kv.rows import REQUEST_BYTES, REQUEST_PERIOD, encoded_owner
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
-ID_BYTES_MAX = 64
-DIGEST_BYTES = 16
+ID_BYTES_MAX: Final = 64
+DIGEST_BYTES: Final = 16
 
 COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 """The commands that may have a request id."""
 
-EXPIRY_ROWS = 1024
+EXPIRY_ROWS: Final = 1024
 """The maximum number of expired ids that one entry deletes. Deletion keeps up with new ids, because
 ``entry_commands_max`` is at most 1024.
 """

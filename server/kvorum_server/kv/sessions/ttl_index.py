@@ -7,13 +7,14 @@ neither the memory use nor the time of a restart grows with the number of these 
 from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice
+from typing import Final
 
 from kvorum_server.kv.rows import LEASE_ID, TTL_COUNT, TTL_INDEX
 from kvorum_server.kv.sessions.lease_state import LeaseState, lease_in, lease_row
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_end, table_prefix
 
-LOOKAHEAD_MS = 1000
+LOOKAHEAD_MS: Final = 1000
 """How far ``has_due`` searches ahead. A full search could cross the engine's tombstones of many
 deleted TTLs.
 """

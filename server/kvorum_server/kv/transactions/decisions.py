@@ -9,7 +9,7 @@ participants is never deleted.
 """
 
 from collections.abc import Container, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvorum_proto.command_pb2 import (
     COMMITTED,
@@ -31,7 +31,7 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import GroupId
 
-FORGET_STEP_MS = 1000
+FORGET_STEP_MS: Final = 1000
 """The extra time that the leader may wait, so that one command deletes many outcomes."""
 
 

@@ -34,6 +34,7 @@ become waiters.
 import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Final
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
@@ -48,31 +49,31 @@ from kvorum_server.kv.transactions.footprint import (
     footprint_of_part,
 )
 
-WAIT_MS_MIN = 500
-WAIT_MS_MAX = 3000
+WAIT_MS_MIN: Final = 500
+WAIT_MS_MAX: Final = 3000
 """The bounds on the time after its last attempt for which a waiter keeps its priority."""
 
-RETRY_MS_MAX = 300
+RETRY_MS_MAX: Final = 300
 """The longest expected time between the attempts of a plain write."""
 
-TURN_ATTEMPTS_MAX = 8
+TURN_ATTEMPTS_MAX: Final = 8
 """The retries for which a waiter that had to yield keeps its priority. The limit prevents a request
 that keeps failing from blocking the others forever.
 """
 
-TURN_MS = 900
+TURN_MS: Final = 900
 """The time after the first attempt of a waiter's turn in which further attempts extend the turn.
 A client that is still failing after that time is probably polling.
 """
 
-ENTRIES_MAX = 2048
+ENTRIES_MAX: Final = 2048
 
-KEY_BYTES_MAX = 4 * MIB
+KEY_BYTES_MAX: Final = 4 * MIB
 """The limit on the total size of the keys of all entries. A waiter that does not fit is not queued,
 but its client can still retry. A reservation that does not fit is rejected.
 """
 
-PRUNE_INTERVAL_MS = 100
+PRUNE_INTERVAL_MS: Final = 100
 
 Name = bytes | Footprint
 """A reservation's ticket or a waiter's footprint. Equal footprints share one entry."""

@@ -13,6 +13,7 @@ See ``kv/rows.py`` for the tables and their rows.
 """
 
 from collections import deque
+from typing import Final
 
 from kvorum_server.config import KIB, Config
 from kvorum_server.kv.rows import (
@@ -47,13 +48,13 @@ from kvorum_server.storage.time_slice import TimeSlice
 
 # With default options, a node deletes up to 1,000 times this size per tick. That is about 160 MiB
 # per second, more than the node can write.
-EVENT_BYTES = 4 * KIB
+EVENT_BYTES: Final = 4 * KIB
 """This many stored bytes count as one extra event towards ``compaction_slice_rows``."""
 
-SAMPLES = 16
+SAMPLES: Final = 16
 """About how many (time, revision) samples ``Retention`` takes per ``history_age_ms``."""
 
-SLACK = 10
+SLACK: Final = 10
 """The history may exceed ``history_revisions_max`` by 1/SLACK, so that compaction is infrequent."""
 
 

@@ -12,6 +12,7 @@ that number. A txn may therefore read single keys at a past revision, but not ra
 
 from collections.abc import Callable, Iterator
 from itertools import repeat
+from typing import Final
 
 from kvorum_proto.command_pb2 import Range
 from kvorum_server.kv.rows import (
@@ -37,13 +38,13 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-POINTER_ROWS = 16
+POINTER_ROWS: Final = 16
 """The cost, in scanned rows, of following a history row's pointer to its event. This reads a whole
 event row, which holds up to 64 KiB of small values.
 """
 
 
-WALKED_MAX = 16
+WALKED_MAX: Final = 16
 """How many old versions of one key a scan steps over before it seeks to the next key."""
 
 AFTER_REVISIONS = b"\xff"

@@ -6,6 +6,7 @@ restarts. A watch can therefore resume on any replica.
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from typing import Final
 
 from kvorum_server.kv.rows import EVENT_KEY, REVISION, events, mod_revision
 from kvorum_server.kv.versions.history import History
@@ -20,7 +21,7 @@ Position = tuple[int, int]
 Change = tuple[Position, bytes, bytes, int]
 """An event: position, key, encoded version, and previous revision (0 if the key did not exist)."""
 
-MARK_EVENTS = 1024
+MARK_EVENTS: Final = 1024
 """A revision with more events than this is large: ``Changes`` remembers where its rows start."""
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import NoReturn, TypeAlias
+from typing import Final, NoReturn, TypeAlias
 
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.http2.call import NEVER, STREAMING, UNARY, Call
@@ -12,7 +12,7 @@ from kvorum_server.transport.status import Aborted, Metadata, Status
 
 Serve: TypeAlias = Callable[["TaskCall"], Awaitable[None]]
 
-UNCOUNTED_MESSAGE_BYTES = 16 << 10
+UNCOUNTED_MESSAGE_BYTES: Final = 16 << 10
 """A request message of up to this size does not count against the memory limit for requests."""
 
 
