@@ -150,12 +150,13 @@ def ambiguous_call_is_reported(difference):
 
 
 def child_releases_block_of_parent(difference):
-    """In 0.6.0, the release of a child skips the block of its parent, and ends another hold."""
+    """Both releases can skip the parent's block for a child's release, and end another hold."""
     step = difference.step
     is_child = step.via in INHERITING or isinstance(step.actor, int)
     is_release = step.action.startswith("release") and difference.new.is_clean
     is_in_block = difference.is_in_block() or difference.follows(*ENTRIES)
-    return difference.version == "0.6.0" and is_child and is_release and is_in_block
+    is_skipped = difference.version == "0.6.0" or difference.old == difference.alternative
+    return is_skipped and is_child and is_release and is_in_block
 
 
 def helper_passes_hold_to_block(difference):

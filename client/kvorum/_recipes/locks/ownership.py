@@ -164,7 +164,7 @@ class Ownership:
         """Return the innermost running block around `caller` that has released the lock."""
         related = self._blocks(caller)
         target = [self.target] if self.target is not None and self.target.is_running else []
-        for block in reversed([*related, *target]):
+        for block in reversed([*target, *related]):
             if block.hold.is_released:
                 return block
         return None
