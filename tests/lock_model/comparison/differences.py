@@ -127,11 +127,19 @@ def exit_ends_only_its_own_hold(difference):
     return is_exit and is_rejected and difference.follows("release", "release_if_held")
 
 
-def exit_reports_unnoticed_loss(difference):
-    """In 0.5.0, an exit ignores a break that only its own release reveals."""
-    is_exit = difference.version == "0.5.0" and difference.step.action in ("exit", "close")
-    is_reported = difference.new.error == "LockLost" and difference.is_as_in_other_release
-    return is_exit and is_reported and difference.follows("break")
+def loss_is_reported(difference):
+    """0.5.0 misses some losses, such as a break that only the release of an exit reveals."""
+    was_reported = difference.alternative is None or not difference.alternative.is_clean
+    is_reported = difference.new.error == "LockLost" or "lost" in (difference.new.warning or "")
+    is_lost = difference.follows("break", "expire")
+    return difference.version == "0.5.0" and is_lost and is_reported and was_reported
+
+
+def statement_is_not_exited_in_place_of_an_entry(difference):
+    """In 0.6.0, the exit of a `with` statement ends a manual entry that was made inside it."""
+    is_exit = difference.version == "0.6.0" and difference.step.action in ("exit", "close")
+    is_mixed = difference.follows(*BLOCKS) and difference.follows("__enter__")
+    return is_exit and is_mixed and difference.new.is_clean
 
 
 def decorator_shares_its_object(difference):
@@ -216,20 +224,20 @@ def generator_prefers_holds_of_its_caller(difference):
 
 
 def generator_owns_hold_that_continues_a_block(difference):
-    """In 0.6.0, the hold with which a generator continues a released block is only the block's."""
+    """In both releases, a hold that a generator acquires inside a released block is the block's."""
     earlier = difference.script.steps[:-1]
     releases = [step.number for step in earlier if step.action.startswith("release")]
-    own = [step for step in earlier if step.generator == difference.step.generator]
-    acquisitions = [step.number for step in own if step.action in ACQUISITIONS]
-    is_continued = any(release < number for release in releases for number in acquisitions)
-    is_generator = difference.version == "0.6.0" and bool(difference.step.generator)
-    return is_generator and is_continued and difference.is_in_block()
+    acquired = [step.number for step in earlier if step.generator and step.action in ACQUISITIONS]
+    is_continued = any(release < number for release in releases for number in acquired)
+    is_affected = difference.step.generator or difference.step.action == "exit"
+    return is_continued and bool(is_affected) and difference.follows(*BLOCKS)
 
 
 def statement_does_not_follow_its_generator(difference):
     """The hold of a `with` statement stays in the context that entered it, if its generator moves.
 
-    Elsewhere, only the target and the exit find that hold.
+    Elsewhere, only the target and the exit find that hold. In that context, it is also the hold of
+    the code that has suspended the generator.
     """
     steps = difference.script.steps
     for index, entry in enumerate(steps):
@@ -242,6 +250,9 @@ def statement_does_not_follow_its_generator(difference):
         is_found = difference.step.subject == entry.number or difference.step.action == "exit"
         if has_moved and (is_acquired_again or not is_found):
             return True
+        is_suspended = len(inside) == len(later) and difference.step.generator != entry.generator
+        if is_suspended and not is_found and difference.version == "0.6.0":
+            return True
     return False
 
 
@@ -252,7 +263,8 @@ ACCEPTED = (
     bystander_cannot_release_a_statement,
     target_releases_from_any_thread,
     exit_ends_only_its_own_hold,
-    exit_reports_unnoticed_loss,
+    loss_is_reported,
+    statement_is_not_exited_in_place_of_an_entry,
     decorator_shares_its_object,
     ambiguous_call_is_reported,
     child_releases_block_of_parent,

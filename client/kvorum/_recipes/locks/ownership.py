@@ -124,7 +124,7 @@ class Ownership:
         target = self.target
         if target is not None and self._contender_of(target) is target.entry.contender:
             return self.described()
-        if hold := self._in_context():
+        if hold := self._in_context(is_for_write=True):
             return hold
         holds = self._visible(self._lock.claimed())
         if not holds or self._lock.acquisitions == 1:
@@ -272,14 +272,16 @@ class Ownership:
         contender = self._contender_of(self.target)
         return [hold for hold in holds if hold.contender is contender]
 
-    def _in_context(self) -> Hold | None:
-        related = self._related(Owner.of_caller())
+    def _in_context(self, *, is_for_write: bool = False) -> Hold | None:
+        related = self._related(Owner.of_caller(), is_for_write=is_for_write)
         return _latest(related.own or related.inherited)
 
-    def _related(self, caller: Owner) -> _Related:
+    def _related(self, caller: Owner, *, is_for_write: bool = False) -> _Related:
         """Return the unreleased holds of this object that `caller` owns or has inherited."""
         own, inherited = self._recorded(self._lock.prefix, caller, self._inferences.is_misleading)
-        for hold in own:
+        # A child may have started before the block released the lock, so it must not write with a
+        # hold that has passed to the block since.
+        for hold in own if is_for_write else inherited + own:
             block = hold.entered
             if block is not None and (passed := self._inferences.passed_to(block)):
                 inherited.append(passed)

@@ -253,3 +253,17 @@ def test_release_undoes_the_latest_acquire_although_it_resumed_an_outer_block():
             await lock.acquire()
 
     run_client(program, partitions=1)
+
+
+def test_wrapped_release_ends_the_permit_that_a_wrapper_has_acquired_for_the_block():
+    async def program(kv):
+        permit = kv.semaphore("pool", permits=2).permit()
+        other = await unrelated(permit.acquire())
+        async with permit:
+            for _ in range(2):
+                await asyncio.shield(permit.release())
+                assert [info.token for info in await kv.locks("pool")] == [other]
+                await asyncio.shield(permit.acquire())
+        await permit.release(other)
+
+    run_client(program, partitions=1)
