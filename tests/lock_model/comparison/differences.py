@@ -111,13 +111,14 @@ def bystander_cannot_release_a_statement(difference):
 
 
 def target_releases_from_any_thread(difference):
-    """0.6.0 ignores a bystander's release through a lost target, which then keeps its token."""
-    step = difference.step
-    earlier = difference.script.steps[:-1]
-    is_released = any((each.action, each.subject) == ("release", step.subject) for each in earlier)
-    is_gone = step.action == "token" and difference.new.error == "InvalidRequest"
-    is_target = difference.version == "0.6.0" and step.subject not in OBJECTS
-    return is_target and is_released and is_gone and difference.follows("break", "expire")
+    """0.6.0 ignores a bystander's release through a lost target, so later calls find that hold."""
+    steps = {step.number: step for step in difference.script.steps[:-1]}
+    releases = [step for step in steps.values() if step.action == "release"]
+    through_target = [step for step in releases if step.subject in steps]
+    is_released = any(
+        step.via != "direct" or step.actor != steps[step.subject].actor for step in through_target
+    )
+    return difference.version == "0.6.0" and is_released and difference.follows("break", "expire")
 
 
 def exit_ends_only_its_own_hold(difference):

@@ -326,7 +326,9 @@ class Lock:
         contender.depth += 1
         if self._state.holds:  # only then can a block be running
             self._continue_block(hold, is_block=is_block)
-        self._update_target(hold)
+        if self._target_lost is not None:  # the application may have stored this event
+            contender.report_to(self._target_lost)
+            self._ownership.update_target(hold)
         self._client.holds.add(hold)
         if origin is not None:
             inferences.add(hold, origin)
@@ -456,15 +458,6 @@ class Lock:
             block.continue_with(hold)
         else:
             inferences.offer(hold, block, is_from_child=True)
-
-    def _update_target(self, hold: Hold) -> None:
-        """Make a target an ordinary lock if it was acquired apart from its block."""
-        if self._target_lost is None:
-            return
-        hold.contender.report_to(self._target_lost)  # the application may have stored this event
-        block = self._ownership.target
-        if block is not None and block.hold.contender is not hold.contender:
-            self._ownership.target = None
 
     # --- Releasing ---
 

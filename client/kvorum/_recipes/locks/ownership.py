@@ -52,7 +52,7 @@ class _Related(NamedTuple):
 class Ownership:
     """Applies the rules to the calls of one `Lock` object, which `name` describes in messages."""
 
-    __slots__ = ("_holds", "_inferences", "_lock", "_name", "target")
+    __slots__ = ("_acquired", "_holds", "_inferences", "_lock", "_name", "target")
 
     def __init__(
         self,
@@ -68,6 +68,8 @@ class Ownership:
         self._name = name
         self.target = target
         """The block whose target the `Lock` object is, if any."""
+        self._acquired: Contender | None = None
+        """The contender that a helper has last acquired through the target."""
 
     def for_target(self, block: Block) -> "Ownership":
         return Ownership(self._holds, self._inferences, self._lock, self._name, block)
@@ -169,6 +171,19 @@ class Ownership:
                 return block
         return None
 
+    def update_target(self, hold: Hold) -> None:
+        """Make a target a shared object, unless it can stand for its new `hold` alone."""
+        block = self.target
+        if block is None:
+            return
+        earlier = self._acquired
+        if earlier is not None and earlier is not hold.contender and earlier.depth:
+            self.target = None
+        elif self._inferences.offered_to(block) is hold:
+            self._acquired = hold.contender
+        elif block.hold.contender is not hold.contender:
+            self.target = None
+
     # --- Releasing ---
 
     def with_token(self, token: int) -> Hold | None:
@@ -262,8 +277,11 @@ class Ownership:
 
     def _contender_of(self, target: Block) -> Contender:
         """Return the contender for which the target of a block stands."""
-        hold = self._inferences.offered_to(target) if target.hold.is_released else None
-        return (hold or target.hold).contender
+        if not target.hold.is_released:
+            return target.hold.contender
+        if self._acquired is not None and self._acquired.depth:
+            return self._acquired
+        return (self._inferences.offered_to(target) or target.hold).contender
 
     def _visible(self, holds: list[Hold]) -> list[Hold]:
         """Return `holds`, but for a target only its own hold and the re-entries of that hold."""

@@ -124,3 +124,15 @@ def test_shielded_manual_exit_is_not_taken_for_the_statement_of_another_task():
         await second.release()
 
     run_client(program, partitions=1)
+
+
+def test_target_that_a_wrapper_acquires_again_does_not_describe_an_earlier_loss():
+    async def program(kv):
+        shared = kv.lock("job")
+        await kv.break_lock("job", await unrelated(shared.acquire()))
+        async with shared as held:
+            await held.release()
+            token = await asyncio.shield(held.acquire())
+            assert await unrelated(state_of(held)) == (True, False, token)
+
+    run_client(program, partitions=1)
