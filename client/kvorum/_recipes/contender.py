@@ -182,7 +182,7 @@ class Contender:
 
 
 def _ignore(reason: str) -> None:
-    pass
+    """Replace the callback of a lease that has ended."""
 
 
 class NotEmpty(Exception):

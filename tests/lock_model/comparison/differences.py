@@ -168,6 +168,25 @@ def child_releases_block_of_parent(difference):
     return is_skipped and is_child and is_release and is_in_block
 
 
+def child_releases_lost_hold_of_parent(difference):
+    """In 0.6.0, a child's release skips its parent's lost block or disowned hold."""
+    steps = difference.script.steps
+    losses = [step.number for step in steps if step.action in ("break", "expire")]
+    children = [step for step in steps if step.via in INHERITING or isinstance(step.actor, int)]
+    releases = [step.number for step in children if step.action.startswith("release")]
+    is_skipped = difference.is_in_block() or difference.follows("owned", "release_if_owned")
+    is_lost = any(loss < release for loss in losses for release in releases)
+    return difference.version == "0.6.0" and is_lost and is_skipped
+
+
+def counted_release_outlasts_a_reported_loss(difference):
+    """In 0.6.0, a counted release can end a lost hold once `owned` has reported another loss."""
+    is_counted = "several acquisitions" in (difference.new.warning or "")
+    is_reported = difference.follows("owned", "release_if_owned")
+    is_lost = difference.follows("break", "expire") and difference.follows("release")
+    return difference.version == "0.6.0" and is_counted and is_reported and is_lost
+
+
 def helper_passes_hold_to_block(difference):
     """In 0.6.0, a released block may miss the hold that a helper acquires beside a lost hold."""
     steps = difference.script.steps
@@ -269,6 +288,8 @@ ACCEPTED = (
     decorator_shares_its_object,
     ambiguous_call_is_reported,
     child_releases_block_of_parent,
+    child_releases_lost_hold_of_parent,
+    counted_release_outlasts_a_reported_loss,
     helper_passes_hold_to_block,
     try_is_refused_after_unreleased_loss,
     held_does_not_prevent_a_try,

@@ -251,8 +251,9 @@ class Inferences:
         """Return whether `try_acquire` must fail, because `held` would hide the new hold."""
         if lock.ambiguous_releases:  # the earlier hold may have been released
             return False
+        passed = [self.passed_to(block) for block in self._offers]
         for hold in lock.awaiting_release():
-            if hold.is_disowned or self.has_generator(hold):
+            if hold.is_disowned or self.has_generator(hold) or hold in passed:
                 continue
             # An exclusive lock is either still taken, or was broken since its last renewal.
             is_lost_or_taken = is_exclusive or not hold.is_valid

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvorum import LockLost
 from tests.simulator.scenarios.locks.callers import lose, unrelated
 from tests.simulator.scenarios.process_cluster import run_client
 
@@ -92,5 +93,17 @@ def test_try_after_an_unnoticed_break_leaves_the_lock_free():
         assert not await unrelated(lock.try_acquire())
         assert not await lock.locked()
         await lock.release()
+
+    run_client(program, partitions=1)
+
+
+def test_lost_hold_that_has_passed_to_a_running_block_does_not_prevent_a_try():
+    async def program(kv):
+        lock = kv.lock("job")
+        with pytest.raises(LockLost):  # noqa: PT012 - the exit raises
+            async with lock:
+                await lock.release()
+                await kv.break_lock("job", await asyncio.shield(lock.acquire()))
+                await lock.release(await unrelated(lock.acquire(blocking=False)))
 
     run_client(program, partitions=1)
