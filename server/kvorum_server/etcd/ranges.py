@@ -19,7 +19,7 @@ from kvorum_server.transport.status import Status
 MEDIUM_READS_MAX: Final = 8
 """The maximum number of multi-page range responses that a node builds concurrently."""
 
-MEDIUM_BYTES: Final = 8 << 20
+MEDIUM_BYTES = 8 << 20  # not Final, so that tests can lower it in the compiled module too
 """A response above this size is *large*. A node builds only one at a time."""
 
 
