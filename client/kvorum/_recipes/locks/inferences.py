@@ -186,7 +186,8 @@ class Inferences:
 
     def offer(self, hold: Hold, block: Block, *, is_from_child: bool) -> None:
         """Note that `hold` may be meant for `block`, which has released the lock."""
-        if self.passed_to(block) is None:
+        passed = self.passed_to(block)
+        if passed is None or not passed.is_valid:
             self._offers[block] = _Offer(hold, is_from_child)
             hold.contender.report_to(block.lost)
             hold.contender.on_loss(functools.partial(self._cancel, block))

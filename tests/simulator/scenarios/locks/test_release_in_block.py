@@ -267,3 +267,14 @@ def test_wrapped_release_ends_the_permit_that_a_wrapper_has_acquired_for_the_blo
         await permit.release(other)
 
     run_client(program, partitions=1)
+
+
+def test_block_ends_the_hold_that_a_wrapper_has_acquired_after_a_loss():
+    async def program(kv):
+        async with kv.lock("job") as lock:
+            await lock.release()
+            await kv.break_lock("job", await asyncio.shield(lock.acquire()))
+            await asyncio.shield(lock.acquire())
+        assert not await lock.locked()
+
+    run_client(program, partitions=1)
