@@ -165,7 +165,8 @@ def child_releases_block_of_parent(difference):
     is_release = step.action.startswith("release") and difference.new.is_clean
     is_in_block = difference.is_in_block() or difference.follows(*ENTRIES)
     is_skipped = difference.version == "0.6.0" or difference.old == difference.alternative
-    return is_skipped and is_child and is_release and is_in_block
+    is_hidden = difference.script.kind in SHARED_KINDS and difference.follows("decorated")
+    return (is_skipped or is_hidden) and is_child and is_release and is_in_block
 
 
 def child_releases_lost_hold_of_parent(difference):
