@@ -605,7 +605,7 @@ class Lock:
         return failure
 
     async def _exit_as_release(self, error: BaseException | None) -> KvorumError | None:
-        # The exits of these blocks can no longer be distinguished, so all will count as releases.
+        # The exits of these blocks cannot be distinguished, so each of them counts as a release.
         for block in self._ownership.ambiguous_blocks():
             self._close(block, None)
         try:
