@@ -212,8 +212,9 @@ class Holds:
         hold.disowned_at = hold.lock.acquisitions
         self._disowned.append(hold)
 
-    def was_disowned(self, token: int) -> bool:
-        return any(hold.contender.token == token for hold in list(self._disowned))
+    def was_disowned(self, prefix: bytes, token: int) -> bool:
+        holds = list(self._disowned)
+        return any(one.lock.prefix == prefix and one.contender.token == token for one in holds)
 
     def pop_excess_disowned(self) -> list[Hold]:
         """Return the unreleased holds that `DISOWNED_MAX` later holds have displaced."""

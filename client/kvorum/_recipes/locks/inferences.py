@@ -16,6 +16,8 @@ avoids them all with a `with` statement, or one `Lock` object per acquisition. D
    run releases a lost lock. `held` then stays false, so the job must not keep the lock from other
    processes. `try_acquire` fails. A run that waits in `acquire` gets the lock, and the next run
    lets that hold expire.
+6. *Same thread.* A thread acquires the lock in one context, and writes with it in another. It gets
+   the fence, but with a warning, because a pool's thread may match by chance.
 
 Only this module inspects frames or private state of Python to find a hold. It does so in
 `acquire`, in a manual entry or exit, and while a generator has a hold of the lock that came from
@@ -283,6 +285,12 @@ class Inferences:
         """Return the valid holds of earlier runs, which no later run can see or release."""
         holds = [hold for hold in lock.awaiting_release() if hold in self._hidden]
         return [hold for hold in holds if hold.is_valid and self.has_returned(hold)]
+
+    # --- 6. Same thread ---
+
+    def is_in_thread_of(self, hold: Hold) -> bool:
+        """Return whether the caller may write with `hold`, which its context does not record."""
+        return hold.owner.is_same(Owner.of_caller()) and not self.is_misleading(hold)
 
 
 # --- Frames and private state ---

@@ -18,14 +18,14 @@ that applies decides which hold a call means.
 
 The rules ensure that a caller whose hold was lost neither writes with the fence of its successor,
 nor ends the successor's hold unnoticed. Rule 4 therefore has two limits. It does not end a `with`
-statement's hold. It gives a fence only for the object's first acquisition, or to the holder's
-thread, because the caller may be left over from an earlier hold.
+statement's hold. It gives a fence only for the object's first acquisition, because the caller may
+be left over from an earlier hold.
 
 A *manual* block is entered without a statement, for example by an `ExitStack`. Rules 3 and 4 find
 it for its exit. A lost hold stays until it is released, or until `owned` has reported the loss and
 its owner has acquired the lock again.
 
-`inferences` lists the five exceptions that programs written for earlier releases need.
+`inferences` lists the six exceptions that programs written for earlier releases need.
 """
 
 from collections.abc import Callable
@@ -133,14 +133,11 @@ class Ownership:
             return _latest(holds)
         hold = holds[0]
         remedy = "let it pass lock.fence, or the value after 'as' in its 'with' statement"
-        is_in_thread = hold.owner.is_same(Owner.of_caller())
-        if len(holds) > 1 or not is_in_thread or self._inferences.is_misleading(hold):
+        if len(holds) > 1 or not self._inferences.is_in_thread_of(hold):
             raise LockLost(
                 f"{self._name} is held by another thread or task, so nothing was written; to write "
                 f"for that holder, {remedy}"
             )
-        # A pool's thread may match by chance, but programs that were written for kvorum 0.5.0
-        # rely on this case. It therefore causes a warning and not an error.
         warn_application(
             f"this thread acquired {self._name} in another context, possibly for another request; "
             f"to write for the right holder, {remedy}"
@@ -194,7 +191,7 @@ class Ownership:
             holds = [one for one in others if one.contender.token == token and not one.is_released]
         if holds:
             return _next_to_release(holds)
-        if self._holds.was_disowned(token):
+        if self._holds.was_disowned(self._lock.prefix, token):
             return None
         raise InvalidRequest(
             f"{self._name} has no acquisition with the token {token} in this client; pass the "

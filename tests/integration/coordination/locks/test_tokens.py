@@ -58,6 +58,15 @@ def test_release_of_a_lost_token_succeeds_after_its_owner_has_acquired_again(blo
     lock.release()
 
 
+def test_release_rejects_the_lost_token_of_another_lock(blocking):
+    lock = blocking.lock("mistaken")
+    lost = lock.acquire()
+    lose(blocking, lock, "mistaken")
+    assert not lock.owned
+    with blocking.lock("unrelated") as other, pytest.raises(InvalidRequest, match="no acquisition"):
+        other.release(lost)
+
+
 def test_release_accepts_the_token_of_another_object_with_the_same_name(blocking):
     acquired = blocking.lock("same name")
     token = acquired.acquire()
