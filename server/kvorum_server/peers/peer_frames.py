@@ -54,7 +54,7 @@ def encode_envelopes(envelopes: list[Envelope], uses_layouts: bool) -> bytes:
     return encode_frame(envelopes) if frame is None else frame
 
 
-def encode_packets(packets: list[Packet], uses_layouts: bool = True) -> list[bytes]:
+def encode_packets(packets: list[Packet], uses_layouts: bool) -> list[bytes]:
     """Return the frames for `packets`: first those that are already encoded, then the urgent
     messages, such as votes and heartbeats, and then the other messages.
     """

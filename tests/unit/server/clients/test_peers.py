@@ -427,7 +427,9 @@ def test_votes_and_heartbeats_go_first_and_frames_stay_small() -> None:
     chunk = Envelope(1, 1, 2, SnapshotChunk(1, 1, 0, meta, ((b"k", payload),), 0, last=True))
     vote = Envelope(1, 1, 2, VoteRequest(2, 0, 0))
     heartbeat = Envelope(2, 1, 2, HeartbeatRequest(2, 0))
-    frames = encode_packets([[append, chunk], b"encoded", [append, vote], [append, heartbeat]])
+    frames = encode_packets(
+        [[append, chunk], b"encoded", [append, vote], [append, heartbeat]], uses_layouts=True
+    )
     assert frames[0] == b"encoded"
     envelopes = [envelope for frame in frames[1:] for envelope in decode_frame(frame)]
     assert envelopes[:2] == [heartbeat, vote]
