@@ -103,22 +103,8 @@ def bystander_cannot_release_a_statement(difference):
     """In 0.5.0, any thread or task can release the hold of a `with` statement."""
     step, error = difference.step, difference.new.error
     is_rejected = step.action.startswith("release") and error == "InvalidRequest"
-    # The release of a lost hold is ignored instead, so later calls still find that hold.
-    is_lost = difference.follows("break", "expire") and difference.is_as_in_other_release
-    is_ignored = is_lost and difference.follows("release")
-    is_changed = (is_rejected and step.subject in OBJECTS) or is_ignored
+    is_changed = is_rejected and step.subject in OBJECTS
     return difference.version == "0.5.0" and is_changed and difference.is_in_block()
-
-
-def target_releases_from_any_thread(difference):
-    """0.6.0 ignores a bystander's release through a lost target, so later calls find that hold."""
-    steps = {step.number: step for step in difference.script.steps[:-1]}
-    releases = [step for step in steps.values() if step.action == "release"]
-    through_target = [step for step in releases if step.subject in steps]
-    is_released = any(
-        step.via != "direct" or step.actor != steps[step.subject].actor for step in through_target
-    )
-    return difference.version == "0.6.0" and is_released and difference.follows("break", "expire")
 
 
 def exit_ends_only_its_own_hold(difference):
@@ -170,12 +156,12 @@ def child_releases_block_of_parent(difference):
 
 
 def child_releases_lost_hold_of_parent(difference):
-    """In 0.6.0, a child's release skips its parent's lost block or disowned hold."""
+    """In 0.6.0, a child's release skips its parent's disowned hold."""
     steps = difference.script.steps
     losses = [step.number for step in steps if step.action in ("break", "expire")]
     children = [step for step in steps if step.via in INHERITING or isinstance(step.actor, int)]
     releases = [step.number for step in children if step.action.startswith("release")]
-    is_skipped = difference.is_in_block() or difference.follows("owned", "release_if_owned")
+    is_skipped = difference.follows("owned", "release_if_owned")
     is_lost = any(loss < release for loss in losses for release in releases)
     return difference.version == "0.6.0" and is_lost and is_skipped
 
@@ -186,17 +172,6 @@ def counted_release_outlasts_a_reported_loss(difference):
     is_reported = difference.follows("owned", "release_if_owned")
     is_lost = difference.follows("break", "expire") and difference.follows("release")
     return difference.version == "0.6.0" and is_counted and is_reported and is_lost
-
-
-def helper_passes_hold_to_block(difference):
-    """In 0.6.0, a released block may miss the hold that a helper acquires beside a lost hold."""
-    steps = difference.script.steps
-    releases = [step.number for step in steps if step.action.startswith("release")]
-    helpers = [step for step in steps if step.action in ACQUISITIONS and step.via != "direct"]
-    is_resumed = any(release < helper.number for release in releases for helper in helpers)
-    is_clean = difference.version == "0.6.0" and difference.new.is_clean
-    is_lost = difference.follows("break", "expire")
-    return is_clean and is_resumed and is_lost and difference.is_in_block()
 
 
 def try_is_refused_after_unreleased_loss(difference):
@@ -244,16 +219,6 @@ def generator_prefers_holds_of_its_caller(difference):
     return is_shared and bool(step.generator) and has_other and difference.new.is_clean
 
 
-def generator_owns_hold_that_continues_a_block(difference):
-    """In both releases, a hold that a generator acquires inside a released block is the block's."""
-    earlier = difference.script.steps[:-1]
-    releases = [step.number for step in earlier if step.action.startswith("release")]
-    acquired = [step.number for step in earlier if step.generator and step.action in ACQUISITIONS]
-    is_continued = any(release < number for release in releases for number in acquired)
-    is_affected = difference.step.generator or difference.step.action == "exit"
-    return is_continued and bool(is_affected) and difference.follows(*BLOCKS)
-
-
 def statement_does_not_follow_its_generator(difference):
     """The hold of a `with` statement stays in the context that entered it, if its generator moves.
 
@@ -282,7 +247,6 @@ ACCEPTED = (
     object_is_not_a_mutex,
     target_stands_for_its_hold,
     bystander_cannot_release_a_statement,
-    target_releases_from_any_thread,
     exit_ends_only_its_own_hold,
     loss_is_reported,
     statement_is_not_exited_in_place_of_an_entry,
@@ -291,13 +255,11 @@ ACCEPTED = (
     child_releases_block_of_parent,
     child_releases_lost_hold_of_parent,
     counted_release_outlasts_a_reported_loss,
-    helper_passes_hold_to_block,
     try_is_refused_after_unreleased_loss,
     held_does_not_prevent_a_try,
     release_ends_a_manual_block,
     reentry_needs_the_context,
     generator_prefers_holds_of_its_caller,
-    generator_owns_hold_that_continues_a_block,
     statement_does_not_follow_its_generator,
 )
 

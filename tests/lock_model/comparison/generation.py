@@ -2,6 +2,10 @@
 
 No model predicts the results. The generator tries each step, and after an unclean one, it replays
 the earlier steps and tries another.
+
+A script that releases the hold of a running block has no losses, generators or calls through a
+target. In such combinations, the released clients often contradict each other, or end the hold of
+an unrelated caller, so they are no reference.
 """
 
 import random
@@ -12,6 +16,7 @@ from tests.lock_model.comparison.execution import executed
 from tests.lock_model.comparison.script import (
     ACQUISITIONS,
     BLOCKS,
+    ENTRIES,
     KINDS,
     OBJECTS,
     PERMITS,
@@ -57,8 +62,19 @@ class Chooser:
         self.blocks = self.random.choice((0, 1, 1))
         self.entries = self.random.choice((0, 0, 1))
         self.ways = self.random.choices(range(4), k=2)
+        self.releases_blocks = not self.losses
+        if self.releases_blocks:
+            self.in_generator = self.through_target = 0
 
     def choose(self, steps, execution):
+        while True:
+            step = self.propose(steps, execution)
+            if not may_release_a_block(step, steps, execution):
+                return step
+            if self.releases_blocks and len(execution.holders) <= 1:
+                return step
+
+    def propose(self, steps, execution):
         choice, chance = self.random.choice, self.random.random
         actors = execution.actors
         actor = choice(["a", *actors.inboxes])
@@ -111,6 +127,22 @@ class Chooser:
         if targets and self.random.random() < self.through_target:
             return self.random.choice(targets[-2:])
         return OBJECTS[self.random.random() < self.through_other]
+
+
+def may_release_a_block(step, steps, execution):
+    """Return whether `step` is a release during a block, and its caller has nothing to release."""
+    actors = execution.actors
+    is_in_block = any(actors.blocks.values()) or actors.entries
+    if not (is_in_block and step.action.startswith("release")):
+        return False
+    pairs = [
+        (each, result)
+        for each, result in zip(steps, execution.results, strict=False)
+        if (each.subject, each.actor, each.generator) == (step.subject, step.actor, step.generator)
+        and each.via == "direct"
+        and each.action not in (*BLOCKS, *ENTRIES, "acquire_unless_held")
+    ]
+    return step.via != "direct" or not pairs or unreleased(*zip(*pairs, strict=True)) <= 0
 
 
 def unreleased(steps, results):
