@@ -264,10 +264,13 @@ class Ownership:
                 f"{self._name} has several acquisitions, and none belongs to this thread or task, "
                 f"so none is released until all are; {REMEDY}"
             )
-        counts = self._lock.ambiguous_releases
+        lock = self._lock
+        counts = lock.ambiguous_releases
         for hold in candidates:
             if hold not in counts:
-                hold.contender.on_loss(lambda reason: _expire_released(self._lock))
+                hold.contender.on_loss(
+                    lambda reason: _expire_released(lock.awaiting_release(), counts)
+                )
             counts[hold] = counts.get(hold, 0) + 1
 
     # --- Rules 1 and 3 ---
@@ -336,21 +339,21 @@ def settle_releases(lock: LockState) -> list[Hold]:
     if not counts:
         return []
     holds = lock.awaiting_release()
-    # The oldest hold has been a candidate for every release that is still unmatched.
-    if holds and counts.get(holds[0], 0) >= len(holds):
-        return holds
-    _expire_released(lock)
-    return []
+    # The oldest hold has been a candidate for every release that is still unmatched. Those that
+    # arrived before a later hold was acquired belong to the holds before it.
+    since = [*(counts.get(hold, 0) for hold in holds), 0]
+    ended = max(size for size, later in enumerate(since) if since[0] - later >= size)
+    _expire_released(holds[ended:], counts)
+    return holds[:ended]
 
 
-def _expire_released(lock: LockState) -> None:
+def _expire_released(holds: list[Hold], counts: dict[Hold, int]) -> None:
     """Let the valid holds expire if the ambiguous releases may all have been theirs.
 
     Their holders may still be running, so the leases must not be revoked. They must not be
     renewed either, because a lost holder can hang and never add its own release.
     """
-    counts = lock.ambiguous_releases
-    valid = [hold for hold in lock.awaiting_release() if hold.is_valid]
+    valid = [hold for hold in holds if hold.is_valid]
     if valid and valid[-1] in counts and counts.get(valid[0], 0) >= len(valid):
         for hold in valid:
             hold.contender.let_expire("a release() without a token may have been meant for it")

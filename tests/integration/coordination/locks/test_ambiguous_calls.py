@@ -102,6 +102,17 @@ def test_ambiguous_releases_free_the_permits_when_all_have_arrived(blocking):
     assert not blocking.locks("pool")
 
 
+def test_ambiguous_release_frees_its_last_candidate_beside_a_later_permit(blocking):
+    permit = blocking.semaphore("candidates", permits=3).permit()
+    _, second = permit.acquire(), permit.acquire()
+    with pytest.warns(UserWarning, match="several acquisitions"):
+        in_other_thread(permit.release)
+    later = permit.acquire()
+    permit.release(second)
+    assert [info.token for info in blocking.locks("candidates")] == [later]
+    permit.release(later)
+
+
 def test_manual_exit_after_an_ambiguous_one_keeps_the_permit_of_a_later_block(blocking):
     """FastAPI's `contextmanager_in_threadpool` enters and exits like this."""
     permit = blocking.semaphore("manual", permits=3).permit()
