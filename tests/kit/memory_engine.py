@@ -84,10 +84,10 @@ class MemoryEngine:
         """Return ``(True, get(key))``, because no row needs a disk read."""
         return True, self.get(key)
 
-    def is_known_empty(self, start: bytes, end: bytes) -> bool:
-        """Return whether [start, end) has no rows."""
+    def skip_empty(self, start: bytes) -> bytes:
+        """Return the first key from `start`, or a key above all rows."""
         position = bisect_left(self._keys, start)
-        return position == len(self._keys) or self._keys[position] >= end
+        return self._keys[position] if position < len(self._keys) else max(start, b"\xff" * 8)
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Return the value of each key."""

@@ -158,7 +158,7 @@ class Prefetcher:
         if is_single_key(key, range_end):
             return 1
         start, end = table_range(self._versions.space, Table.CURRENT, key, range_end)
-        return 0 if self._overlay.engine.is_known_empty(start, end) else UNBOUNDED
+        return UNBOUNDED if self._overlay.needs_engine(start, end) else 0
 
 
 def _arm_of(request: Submission | Query | Operation) -> str:

@@ -96,8 +96,9 @@ class Engine(Protocol):
         """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
         ...
 
-    def is_known_empty(self, start: bytes, end: bytes) -> bool:
-        """Return whether [start, end) has no rows, and a scan of it would need no disk read.
+    def skip_empty(self, start: bytes) -> bytes:
+        """Return the end of the range from `start` that is known to have no rows, or else `start`.
+        This needs no disk read.
 
         The result is a hint, which may differ between replicas.
         """

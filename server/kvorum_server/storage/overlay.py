@@ -63,6 +63,15 @@ class Overlay:
             insort(self._keys, key)
         self._rows[key] = None
 
+    def needs_engine(self, start: bytes, end: bytes) -> bool:
+        """Return whether a scan of [start, end) must read the engine. It need not if the buffer has
+        replaced the only rows that the engine may have there, such as the key of a released lock.
+        """
+        key = self.engine.skip_empty(start)
+        while key < end and key in self._rows:
+            key = self.engine.skip_empty(key + b"\x00")
+        return key < end
+
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
@@ -70,11 +79,14 @@ class Overlay:
         if self._keys is None:
             self._keys = sorted(self._rows)
         changed = self._keys[bisect_left(self._keys, start) : bisect_left(self._keys, end)]
+        below: Iterator[tuple[bytes, bytes]]
         rows = self.prefetched_ranges.get((start, end)) if self.prefetched_ranges else None
-        if rows is None:
+        if rows is not None:
+            below = iter(rows[::-1] if reverse else rows)
+        elif not changed or self.needs_engine(start, end):
             below = self.engine.scan(start, end, reverse=reverse)
         else:
-            below = iter(rows[::-1] if reverse else rows)
+            below = iter(())
         if not changed:
             return below
         if reverse:

@@ -188,13 +188,13 @@ class RocksEngine:
             raise _failure("read", self._directory, error) from error
         return values
 
-    def is_known_empty(self, start: bytes, end: bytes) -> bool:
-        return self._empty.forwards(start) >= end or self._gaps.forwards(start) >= end
+    def skip_empty(self, start: bytes) -> bytes:
+        return max(self._empty.forwards(start), self._gaps.forwards(start))
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        if self.is_known_empty(start, end):
+        if self.skip_empty(start) >= end:
             return iter(())
         rows = self._walk(self._gaps.forwards(start), self._gaps.backwards(end), reverse)
         if len(start) < PREFIX_BYTES or start[PREFIX_BYTES - 1] != Table.CURRENT:

@@ -49,7 +49,7 @@ class CountingEngine(MemoryEngine):
         return False, None
 
     def scan(self, start, end, *, reverse=False):
-        self.scans += not self.is_known_empty(start, end)
+        self.scans += self.skip_empty(start) < end
         for row in super().scan(start, end, reverse=reverse):
             self.reads += 1
             yield row
@@ -101,3 +101,13 @@ def test_free_lock_needs_no_prefetch_and_no_scan(harness):
     assert harness.engine.scans == 0
     harness.apply(acquisition(101))
     assert harness.machine.prefetch([acquisition(102)]) is not None
+
+
+def test_lock_that_this_turn_has_released_needs_no_prefetch_and_no_scan(harness):
+    harness.apply(acquisition(100))
+    harness.overlay.flush()
+    harness.engine.scans = 0
+    harness.machine.apply(harness.entry(Submission(lease_revoke={"lease": 100})))
+    assert harness.machine.prefetch([acquisition(101)]) is None
+    harness.machine.apply(harness.entry(acquisition(101)))
+    assert harness.engine.scans == 0

@@ -93,8 +93,8 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
             scan, wanted = held.pop(1)
             assert list(scan) == wanted, "a scan sees the rows as of its creation"
         skipped += engine._gaps.forwards(start) != start
-        known_empty += engine.is_known_empty(start, end) and start < end
-        assert not (expected and engine.is_known_empty(start, end))
+        known_empty += engine.skip_empty(start) >= end and start < end
+        assert not (expected and engine.skip_empty(start) >= end)
         engine._gaps.check_invariants()
         engine._empty.check_invariants()
     engine.close()
@@ -105,7 +105,7 @@ def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: in
 @pytest.mark.parametrize("reverse", [False, True])
 def test_empty_range_is_known_while_its_keys_are_deleted(tmp_path: Path, reverse: bool) -> None:
     engine = RocksEngine(tmp_path / "rows", Config())
-    assert not engine.is_known_empty(START, END)
+    assert engine.skip_empty(START) < END
     outdated = engine.scan(START, END, reverse=reverse)
     engine.write({key(1): b"held"})
     assert list(outdated) == []
@@ -113,9 +113,9 @@ def test_empty_range_is_known_while_its_keys_are_deleted(tmp_path: Path, reverse
     engine.write({key(1): None})
     assert list(engine.scan(START, END, reverse=reverse)) == []
     for number in range(2, 5):
-        assert engine.is_known_empty(START, END)
+        assert engine.skip_empty(START) >= END
         engine.write({key(number): b"held"})
-        assert not engine.is_known_empty(START, END)
+        assert engine.skip_empty(START) < END
         engine.write({key(number): None})
     engine.close()
 
