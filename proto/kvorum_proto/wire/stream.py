@@ -55,6 +55,7 @@ ANSWER = b"kvorum/1\n"
 """The first line of the accepting side. ``OPENING`` is that of the connecting side."""
 OPENING = b"kvorum/1 %s\n"
 HEAD = struct.Struct(">I")
+HEAD_BYTES = HEAD.size
 END = 1 << 31
 """The bit of a frame's length (``HEAD``) that marks the end of the stream."""
 
@@ -117,6 +118,9 @@ class Stream(asyncio.Protocol):
         self._unacknowledged_ms_max = unacknowledged_ms_max
         self._transport: asyncio.Transport
         self._received = bytearray()
+        """The bytes that are not parsed yet."""
+        self._awaited_bytes = 0
+        """The size that ``_received`` must reach to hold the next frame, as far as it is known."""
         self._frames: deque[bytes] = deque()
         self._unread_bytes = 0
         self._is_paused = False
@@ -183,18 +187,25 @@ class Stream(asyncio.Protocol):
         `callback` raises an exception, delivery stops and ``read`` raises that exception.
         """
         self._callback = callback
-        if self._frames:
-            self._deliver()
+        while self._frames and self._callback is not None:
+            self._handle_frame(self._pop_frame())
 
-    def _deliver(self) -> None:
-        while self._frames and self._callback is not None and self._failure is None:
-            frame = self._pop_frame()
-            try:
-                self._callback(frame)
-            except BaseException as error:  # noqa: BLE001 - re-raised by read
-                self._failure = error
-                self._frames.clear()
-                _wake(self._reader)
+    def _handle_frame(self, frame: bytes) -> None:
+        if self._failure is not None:
+            return
+        if self._callback is None:
+            self._frames.append(frame)
+            self._unread_bytes += len(frame)
+            _wake(self._reader)
+            if self._unread_bytes > UNREAD_BYTES_MAX and not self._is_paused:
+                self._is_paused = True
+                self._transport.pause_reading()
+            return
+        try:
+            self._callback(frame)
+        except BaseException as error:  # noqa: BLE001 - re-raised by read
+            self._failure = error
+            _wake(self._reader)
 
     async def write(self, frame: bytes) -> None:
         """Send a frame, waiting under backpressure. Raise StreamBroken if the stream is closed."""
@@ -247,46 +258,48 @@ class Stream(asyncio.Protocol):
         _keep_alive(transport.get_extra_info("socket"), self._unacknowledged_ms_max)
 
     def data_received(self, data: bytes) -> None:
-        received = self._received
-        received += data
-        if self._preamble and not self._consume_preamble():
-            return
-        if self._is_discarding:
-            self._discard_received()
-            return
+        # Most reads return whole frames, which are parsed without the buffer.
+        if self._received or self._preamble or self._is_discarding:
+            data = self._buffer(data)
         begin = 0
-        while len(received) - begin >= HEAD.size and not self._has_ended:
-            (head,) = HEAD.unpack_from(received, begin)
+        size = len(data)
+        while size - begin >= HEAD_BYTES and not self._has_ended:
+            (head,) = HEAD.unpack_from(data, begin)
             length = head & ~END
             if length > self._frame_bytes_max:
-                del received[:begin]
                 self._reject(
                     f"a frame has {length:,} bytes; the limit is {self._frame_bytes_max:,}"
                 )
+                self._received += data[begin:]
                 return
-            end = begin + HEAD.size + length
-            if len(received) < end:
+            end = begin + HEAD_BYTES + length
+            if size < end:
+                self._awaited_bytes = end - begin
                 break
-            with memoryview(received) as view:
-                payload = bytes(view[begin + HEAD.size : end])
-            begin = end
             if head & END:
-                self._handle_end(payload)
+                self._handle_end(data[begin + HEAD_BYTES : end])
             else:
-                self._frames.append(payload)
-                self._unread_bytes += length
-        del received[:begin]
-        if self._callback is not None:
-            self._deliver()
-        # With a callback, `read` waits only for the end of the stream.
-        concerns_reader = self._callback is None or self._has_ended
-        if begin and concerns_reader:
-            _wake(self._reader)
-        if received and self._has_ended:
-            self._hang_up()  # the data is a second end marker
-        if self._unread_bytes > UNREAD_BYTES_MAX and not self._is_paused:
-            self._is_paused = True
-            self._transport.pause_reading()
+                self._handle_frame(data[begin + HEAD_BYTES : end])
+            begin = end
+        if begin < size:
+            self._received += data[begin:]
+            if self._has_ended:
+                self._hang_up()  # the data is a second end marker
+
+    def _buffer(self, data: bytes) -> bytes:
+        """Add `data` to the buffer. Remove and return the buffer's content if it can be parsed."""
+        self._received += data
+        if self._preamble and not self._consume_preamble():
+            return b""
+        if self._is_discarding:
+            self._discard_received()
+            return b""
+        if len(self._received) < self._awaited_bytes:
+            return b""
+        self._awaited_bytes = 0
+        content = bytes(self._received)
+        self._received.clear()
+        return content
 
     def _discard_received(self) -> None:
         """Discard received frames, but parse their headers to notice the end of the stream."""
@@ -328,6 +341,7 @@ class Stream(asyncio.Protocol):
         status, _, reason = text.decode("utf-8", "replace").partition(" ")
         if status:
             self._broken = reason, status
+        _wake(self._reader)
 
     def _reject(self, reason: str) -> None:
         """Fail the stream with `reason` on both sides, and discard all further input."""

@@ -17,7 +17,8 @@ from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.rejections import Limit, Rejections
 from kvorum_server.transport.status import Status
-from kvorum_server.transport.stream_tasks import Wakeup, drive
+from kvorum_server.transport.stream_tasks import drive
+from kvorum_server.transport.wakeup import Wakeup
 
 
 class ClientCalls:

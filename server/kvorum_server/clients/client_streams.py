@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, UNAVAILABLE, Error
-from kvorum_proto.kv_pb2 import ClientFrame, ServerHello, WatchFrame
+from kvorum_proto.kv_pb2 import ClientFrame, EncodedServerFrame, ServerHello, WatchFrame
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import UNPRIVILEGED_CONNECTIONS_MAX, exceeded_limit
 from kvorum_server.config import Config
@@ -89,6 +89,8 @@ class ClientStreams:
             connection_bytes_max=config.client_outbox_bytes_max // CONGESTION_DIVISOR,
         )
         """The budget of ``replies_bytes_max``, which gRPC replies share with these streams."""
+        self._encoded_hello: ServerHello | None = None
+        self._frame_end = b""
         self._last_number = 0
         self._greeted: dict[int, int | None] = {}
         """The user number, or None without auth, of each stream whose hello has arrived."""
@@ -111,6 +113,16 @@ class ClientStreams:
     def caller_of(self, number: int) -> RemoteCaller | None:
         """Return the caller of the stream `number`, or None if the stream closed long ago."""
         return self._callers.get(number)
+
+    def frame_end(self) -> bytes:
+        """Return the encoded fields of a ``ServerFrame`` that identify the node and its table."""
+        hello = self.hello()
+        if hello is not self._encoded_hello:  # each change creates a new message
+            self._encoded_hello = hello
+            self._frame_end = EncodedServerFrame(
+                table_version=hello.table.version, cluster_id=hello.cluster_id, member=hello.member
+            ).SerializeToString()
+        return self._frame_end
 
     def accounts_changed(self) -> bool:
         """Return whether the users, roles or auth state have changed since the last call."""

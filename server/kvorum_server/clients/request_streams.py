@@ -18,7 +18,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.kv_pb2 import ClientFrame, EncodedServerFrame, Inquiry, Proposal, ServerFrame
+from kvorum_proto.kv_pb2 import ClientFrame, EncodedReplies, Inquiry, Proposal, ServerFrame
 from kvorum_server.clients.client_streams import (
     CONGESTION_DIVISOR,
     FRAME_BYTES_MAX,
@@ -33,6 +33,10 @@ from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.events import Abandoned, Proposed, Queried, Reply
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.varint import varint
+
+REPLIES_TAG: Final = varint(ServerFrame.REPLIES_FIELD_NUMBER << 3 | 2)
+"""The start of an encoded element of ``ServerFrame.replies``. Its length follows."""
 
 RESULT_OVERHEAD_BYTES: Final = 16
 """An estimate of a frame's bytes per result, in addition to the encoded result."""
@@ -65,15 +69,21 @@ class RequestStream(ClientStream[Reply]):
             raise BadFrame("the frame is not a valid ClientFrame message") from None
         if not self.is_greeted:
             self.greet(frame)
-        check_length(len(frame.proposals) + len(frame.inquiries), "batches")
-        proposals = frame.proposals[:]
-        inquiries = frame.inquiries[:]
-        lengths = [len(part.ids) for part in proposals + inquiries]
-        count = sum(lengths)
-        check_length(max(lengths, default=0), "requests in one batch")
+        proposal_field = frame.proposals
+        inquiry_field = frame.inquiries
+        check_length(len(proposal_field) + len(inquiry_field), "batches")
+        proposals = proposal_field[:]
+        inquiries = inquiry_field[:]
+        count = 0
+        for part in proposals + inquiries:
+            length = len(part.ids)
+            check_length(length, "requests in one batch")
+            count += length
         check_length(count, "requests", FRAME_REQUESTS_MAX)
         self.requests += count
         self._sessions.submit(self, proposals, inquiries, len(data) // max(1, count))
+        if self.is_due:  # requests were rejected
+            self.wake()
 
     def receive_end(self) -> None:
         """Handle a half-close: the stream closes once all its replies have been queued."""
@@ -81,7 +91,8 @@ class RequestStream(ClientStream[Reply]):
         self._close_when_answered()
 
     def answer(self, reply: Reply) -> None:
-        self.put(reply, sum(map(len, reply.results)) + RESULT_OVERHEAD_BYTES * len(reply.ids))
+        """Queue `reply`. The caller must then call ``wake``."""
+        self.queue(reply, sum(len(result) + RESULT_OVERHEAD_BYTES for result in reply.results))
         if self.waiting_bytes > self.bytes_max:
             self.is_cut_off = True
             self.close()
@@ -104,18 +115,18 @@ class RequestStream(ClientStream[Reply]):
         replies = self.take()
         hello = self.take_changed_hello()
         frames = [] if hello is None else [ServerFrame(hello=hello).SerializeToString()]
-        if replies:
-            frames += map(self.frame, [replies] if fits else _in_frames(replies))
+        if replies and fits:
+            frames.append(self.frame(replies))
+        elif replies:
+            frames += map(self.frame, _in_frames(replies))
         return frames
 
     def frame(self, replies: list[Reply]) -> bytes:
         """Encode `replies` as one frame, regardless of size."""
-        hello = self._streams.hello()
-        frame = EncodedServerFrame(
-            table_version=hello.table.version, cluster_id=hello.cluster_id, member=hello.member
-        )
+        # Concatenating the encoded fields takes half as long as building a nested message.
+        parts: list[bytes] = []
         for reply in replies:
-            frame.replies.add(
+            encoded = EncodedReplies(
                 group=reply.group,
                 ids=reply.ids,
                 results=reply.results,
@@ -123,8 +134,11 @@ class RequestStream(ClientStream[Reply]):
                 log_time=reply.log_time,
                 revision=reply.revision,
                 commit=reply.commit,
-            )
-        return frame.SerializeToString()
+            ).SerializeToString()
+            parts.append(REPLIES_TAG + varint(len(encoded)))
+            parts.append(encoded)
+        parts.append(self._streams.frame_end())
+        return b"".join(parts)
 
     def end(self) -> None:
         self._sessions.forget(self.number)
@@ -186,15 +200,20 @@ class RequestStreams:
     def unanswered_count(self, number: int) -> int:
         return self._shares.held(number)
 
-    def deliver(self, reply: Reply) -> None:
-        """Queue a reply on its stream, or drop it if the stream is closed."""
-        self._shares.release(reply.connection, len(reply.ids))
-        self.answered += len(reply.ids)
-        stream = self._open.get(reply.connection)
-        if stream is not None:
-            stream.answer(reply)
-        elif (deliver := self._subscribers.get(reply.connection)) is not None:
-            deliver(reply)
+    def deliver(self, replies: tuple[Reply, ...]) -> None:
+        """Send the replies of one turn, and drop those whose stream is closed."""
+        answered: list[RequestStream] = []
+        for reply in replies:
+            self._shares.release(reply.connection, len(reply.ids))
+            self.answered += len(reply.ids)
+            stream = self._open.get(reply.connection)
+            if stream is not None:
+                stream.answer(reply)
+                answered.append(stream)
+            elif (deliver := self._subscribers.get(reply.connection)) is not None:
+                deliver(reply)
+        for stream in answered:
+            stream.wake()
 
     def announce(self) -> None:
         """Send the changed cluster information (members and partition table) to all clients.

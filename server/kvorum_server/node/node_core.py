@@ -287,8 +287,7 @@ class NodeCore:
             self.log_writer.put(effects.append)
         if effects.replies or effects.watched:
             yield "replies leave"
-            for reply in effects.replies:
-                self.sessions.deliver(reply)
+            self.sessions.deliver(effects.replies)
             for watched in effects.watched:
                 self.watches.deliver(watched)
         if effects.flush is not None:

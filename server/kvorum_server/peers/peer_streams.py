@@ -123,8 +123,6 @@ class PeerStream(QueuedStream[Packet]):
 
     __slots__ = ("_identity", "_receive", "has_ended", "peer", "uses_layouts")
 
-    batches_writes = False  # a turn sends one packet per peer and then waits for the disk
-
     def __init__(self, peer: PeerHello, receive: Callable[[NodeId, bytes], None]) -> None:
         super().__init__()
         self.peer = peer

@@ -18,6 +18,7 @@ from kvorum_server.config import Config
 from kvorum_server.storage.data_directory import ENGINE_FILE
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.varint import varint
 
 _COPIED = (ENGINE_FILE, "rocksdict-config.json")
 """The files that the binding rewrites. A mirror has symbolic links to all others."""
@@ -70,7 +71,7 @@ def mirrored_without(directory: Path, tables: Collection[int]) -> Iterator[Rocks
     for manifest in directory.glob(_MANIFESTS):
         content = replaced.get(manifest.name, _read(manifest))
         for number in tables:
-            content = _with_record(content, _DELETE_FROM_LEVEL_0 + _varint(number))
+            content = _with_record(content, _DELETE_FROM_LEVEL_0 + varint(number))
         replaced[manifest.name] = content
     with _opened_mirror(directory, None, replaced, is_salvage=True) as engine:
         yield engine
@@ -82,16 +83,6 @@ def _with_record(manifest: bytes, record: bytes) -> bytes:
         manifest += bytes(block_rest)  # RocksDB skips zeros at the end of a block
     checksum = _masked_checksum(bytes([_WHOLE_RECORD]) + record)
     return manifest + _FRAGMENT.pack(checksum, len(record), _WHOLE_RECORD) + record
-
-
-def _varint(number: int) -> bytes:
-    """Encode `number` in groups of seven bits, the lowest first.
-
-    >>> _varint(5).hex(), _varint(300).hex()
-    ('05', 'ac02')
-    """
-    rest, low = divmod(number, 0x80)
-    return bytes([0x80 | low]) + _varint(rest) if rest else bytes([low])
 
 
 def repair(directory: Path, scratch: Path | None = None) -> None:

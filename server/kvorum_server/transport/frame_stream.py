@@ -1,8 +1,7 @@
 """A sans-I/O stream: it receives frames and queues outgoing items.
 
-Producers never wait for a write. When the transport has accepted the previous frames, the driver
-writes all queued items, so frames get larger under load instead of more numerous. Producers must
-bound the queue.
+Producers never wait for a write. While the transport's buffer is full, items stay queued, and the
+driver later writes them together. Producers must bound the queue.
 
 The *driver* connects a stream to its transport. Nodes use asyncio tasks (``stream_tasks.py``); the
 simulator uses virtual time.
@@ -10,16 +9,13 @@ simulator uses virtual time.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import ClassVar, Generic, TypeVar
+from typing import Generic, TypeVar
 
 Item = TypeVar("Item")
 
 
 class QueuedStream(ABC, Generic[Item]):
     __slots__ = ("_is_write_requested", "_items", "is_closed", "waiting_bytes", "wake")
-
-    batches_writes: ClassVar[bool] = True
-    """Whether a write waits for the next event loop iteration, to include later items."""
 
     def __init__(self) -> None:
         self._items: list[Item] = []
@@ -35,9 +31,14 @@ class QueuedStream(ABC, Generic[Item]):
 
     def put(self, item: Item, size: int) -> None:
         if not self.is_closed:
+            self.queue(item, size)
+            self.wake()
+
+    def queue(self, item: Item, size: int) -> None:
+        """Like :meth:`put`, but the caller must call ``wake``, so that items can share a frame."""
+        if not self.is_closed:
             self._items.append(item)
             self.waiting_bytes += size
-            self.wake()
 
     def request_write(self) -> None:
         """Make the driver call :meth:`frames` even if the queue is empty."""

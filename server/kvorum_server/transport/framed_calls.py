@@ -70,7 +70,8 @@ class FramedCall:
         await self._stream.write(frame)
 
     def post(self, frame: bytes, /) -> None:
-        self._report_accepted()
+        if self._answered is not None:
+            self._report_accepted()
         self._stream.post(frame)
 
     def _report_accepted(self) -> None:

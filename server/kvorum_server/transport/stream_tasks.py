@@ -9,7 +9,7 @@ messages go through the tasks.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from kvorum_proto.wire.stream import Stream
@@ -18,82 +18,10 @@ from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.framed_calls import FramedCall
 from kvorum_server.transport.http2.task_call import TaskCall
 from kvorum_server.transport.waiting import wait_for_any
+from kvorum_server.transport.wakeup import Wakeup
 
 Direct: TypeAlias = Stream | FramedCall | TaskCall
 """The transports that bypass the tasks."""
-
-
-class Wakeup:
-    """Ensures that a stream's queued messages are written to its transport.
-
-    The stream notifies this object whenever a message is queued. If there is a `transport` and its
-    buffer has space, this object writes the message itself. Otherwise the object wakes the stream's
-    writer task, which waits for space.
-    """
-
-    __slots__ = ("_is_scheduled", "_loop", "_stream", "_transport", "_unwritten", "_waiting")
-
-    def __init__(self, stream: QueuedStream[Any], transport: Direct | None = None) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._stream = stream
-        self._transport = transport
-        self._waiting: asyncio.Future[None] | None = None
-        self._is_scheduled = False
-        self._unwritten: Iterator[bytes] | None = None
-        """The frames that were not yet written when the transport's buffer became full, or None."""
-        stream.wake = self._wake
-
-    def _wake(self) -> None:
-        if self._waiting is None or self._waiting.done() or self._is_scheduled:
-            return  # a write is running or scheduled, and will include the new item
-        if self._transport is None:
-            self._waiting.set_result(None)
-        elif not self._stream.batches_writes:
-            self._write(self._waiting, self._transport)
-        else:
-            self._is_scheduled = True
-            self._loop.call_soon(self._write, self._waiting, self._transport)
-
-    def _write(self, waiting: "asyncio.Future[None]", transport: Direct) -> None:
-        """Write the queued items. Wake the writer task if `transport` fills or the stream ends."""
-        self._is_scheduled = False
-        if waiting.done():
-            return
-        stream = self._stream
-        if transport.is_full:
-            waiting.set_result(None)
-            return
-        try:
-            if stream.is_due:
-                frames = iter(stream.frames())
-                for frame in frames:
-                    transport.post(frame)
-                    if transport.is_full:
-                        self._unwritten = frames
-                        waiting.set_result(None)
-                        return
-                stream.written()
-        except BaseException as error:  # noqa: BLE001 - re-raised in the task
-            waiting.set_exception(error)
-            return
-        if stream.is_closed:
-            waiting.set_result(None)
-
-    async def is_due(self) -> bool:
-        """Wait until there is data to write. Return False if the stream is closed instead."""
-        stream = self._stream
-        while not stream.is_due and self._unwritten is None:
-            if stream.is_closed:
-                return False
-            self._waiting = self._loop.create_future()
-            await self._waiting
-            self._waiting = None
-        return True
-
-    def frames(self) -> Iterable[bytes]:
-        """Return the frames left over from a write that filled the buffer, or else new ones."""
-        unwritten, self._unwritten = self._unwritten, None
-        return self._stream.frames() if unwritten is None else unwritten
 
 
 async def drive(

@@ -109,7 +109,7 @@ class Node:
         self.events.append(event)
         reply = self.answer(event)
         if reply is not None:
-            asyncio.get_running_loop().call_soon(self.sessions.deliver, reply)
+            asyncio.get_running_loop().call_soon(self.sessions.deliver, (reply,))
 
 
 def default_reply(event: Event) -> Reply | None:

@@ -226,7 +226,7 @@ async def test_execute_with_oversized_reply_is_aborted() -> None:
 
     task = asyncio.create_task(node.calls.execute(frame(put(b"a"), put(b"b")), checked(Context())))
     await asyncio.sleep(0)
-    node.sessions.deliver(Reply(1, 1, [1], [OK], 3, 100, 2))
+    node.sessions.deliver((Reply(1, 1, [1], [OK], 3, 100, 2),))
     with pytest.raises(Aborted, match="too large") as aborted:
         await task
     assert aborted.value.code is Status.RESOURCE_EXHAUSTED

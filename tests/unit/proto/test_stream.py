@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from itertools import pairwise
 
 import pytest
 import uvloop
@@ -12,6 +13,7 @@ from hypothesis import strategies as st
 
 from kvorum_proto.wire.stream import (
     ANSWER,
+    END,
     HEAD,
     MESSAGE_BYTES_MAX,
     UNREAD_BYTES_MAX,
@@ -68,15 +70,20 @@ def test_frames_arrive_whole_and_in_order() -> None:
     with_stream(scenario)
 
 
-@given(st.lists(st.binary(max_size=20), max_size=8), st.integers(1, 9))
+@given(st.lists(st.binary(max_size=20), max_size=8), st.sets(st.integers(1, 200)), st.booleans())
 async def test_frames_are_reassembled_from_any_fragmentation(
-    frames: list[bytes], piece: int
+    frames: list[bytes], cuts: set[int], has_callback: bool
 ) -> None:
     stream = Stream(preamble=ANSWER)
-    data = ANSWER + b"".join(HEAD.pack(len(frame)) + frame for frame in frames)
-    for begin in range(0, len(data), piece):
-        stream.data_received(data[begin : begin + piece])
-    assert [await stream.read() for _ in frames] == frames
+    received: list[bytes] = []
+    if has_callback:
+        stream.deliver_to(received.append)
+    data = ANSWER + b"".join(HEAD.pack(len(frame)) + frame for frame in frames) + HEAD.pack(END)
+    for begin, end in pairwise([0, *sorted(cuts), len(data) + 200]):
+        stream.data_received(data[begin:end])
+    while (frame := await stream.read()) is not None:
+        received.append(frame)
+    assert received == frames
 
 
 def test_end_closes_both_directions_cleanly() -> None:

@@ -59,6 +59,20 @@ def test_replies_are_packed_into_frames_in_order(
     assert [(reply.group, result) for reply in replies for result in reply.results] == sent
 
 
+def test_replies_of_one_turn_are_written_immediately_in_one_frame() -> None:
+    node = Node()
+    node.answer = lambda event: None
+    stream = node.sessions.open(RemoteCaller("127.0.0.1:1"))
+    stream.receive(frame(put(b"a"), put(b"b")))
+    stream.frames()  # the hello
+    written: list[bytes] = []
+    stream.wake = lambda: written.extend(stream.frames())
+    replies = [Reply(stream.number, group, [group], [b""], 1, 1, 1) for group in (1, 2)]
+    node.sessions.deliver(tuple(replies))
+    (sent,) = map(EncodedServerFrame.FromString, written)
+    assert [reply.group for reply in sent.replies] == [1, 2]
+
+
 async def test_overloaded_node_returns_busy_before_proposing() -> None:
     node, context = Node(), Context(frame(put(b"a")), leaves=False)
     node.is_flooded = True
@@ -108,7 +122,7 @@ async def test_half_closed_client_receives_pending_replies() -> None:
     for event in late:
         reply = default_reply(event)
         assert reply is not None
-        node.sessions.deliver(reply)
+        node.sessions.deliver((reply,))
     await task
     assert sum(len(one.replies) for one in context.frames()) == 2
     assert isinstance(node.events[-1], Disconnected)

@@ -2,14 +2,17 @@
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
+from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire import grpc_stream
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.node_tls import DIALS
 from kvorum_server.transport.stream_tasks import drive
+from tests.kit.certificates import Authority
 from tests.unit.server.transport.listener_setup import listening
 
 FRAME = bytes(256 << 10)
@@ -26,8 +29,9 @@ class OneFramePerItem(QueuedStream[bytes]):
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("dial", DIALS.values(), ids=DIALS)
+@pytest.mark.parametrize("has_tls", [False, True], ids=["plaintext", "TLS"])
 async def test_single_frames_stay_queued_while_the_client_does_not_read(
-    dial: Callable, monkeypatch: pytest.MonkeyPatch
+    dial: Callable, has_tls: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The server queues frames one at a time. They must not pile up in the transport's buffer,
     because only frames in the queue count toward the client's memory limit.
@@ -41,8 +45,9 @@ async def test_single_frames_stay_queued_while_the_client_does_not_read(
         has_started.set()
         await drive(stream, context, lambda _: None)
 
-    async with listening({"Test/Flood": serve}) as address:
-        client = await dial(address, "Test/Flood")
+    tls = Tls(Authority(tmp_path).node("n1")) if has_tls else None
+    async with listening({"Test/Flood": serve}, tls=tls) as address:
+        client = await dial(address, "Test/Flood", tls=tls)
         await client.write(b"start")
         await has_started.wait()
         for _ in range(FRAMES):
@@ -50,4 +55,5 @@ async def test_single_frames_stay_queued_while_the_client_does_not_read(
             for _ in range(5):
                 await asyncio.sleep(0)
         assert stream.waiting_bytes > FRAMES * len(FRAME) // 2
+        assert all([await client.read() == FRAME for _ in range(FRAMES)])
         await client.close()
