@@ -15,7 +15,6 @@ import random
 import tempfile
 import time
 from collections import deque
-from collections.abc import Sequence
 from pathlib import Path
 
 from kvorum_proto.command_pb2 import CommandBatch, Put, Result, SessionOpen, Submission
@@ -87,12 +86,12 @@ class Nodes:
         """Process the queued events one at a time until no work is left."""
         while self._waiting:
             node, event = self._waiting.popleft()
-            events: Sequence[Event] = (event,)
+            events = [event]
             again = True
             while again:
-                again, events = self._turn(node, events), ()
+                again, events = self._turn(node, events), []
 
-    def _turn(self, node: NodeId, events: Sequence[Event]) -> bool:
+    def _turn(self, node: NodeId, events: list[Event]) -> bool:
         started = time.thread_time()
         effects = self.managers[node].turn(self.now_ms, events)
         self.seconds[node] += time.thread_time() - started

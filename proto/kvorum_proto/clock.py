@@ -7,15 +7,16 @@ Unlike ``time.monotonic``, this clock also keeps running in tests that use freez
 """
 
 import time
+from collections.abc import Callable
 from functools import partial
 
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 """CLOCK_BOOTTIME on Linux and CLOCK_MONOTONIC on macOS. None on Windows, where ``time.monotonic``
 already includes suspend time.
 """
-_monotonic = partial(time.monotonic)  # freezegun would find and replace a plain alias
 
-
-def boot_time() -> float:
-    """Return monotonic seconds from an arbitrary origin."""
-    return _monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+# A `partial` is faster than a function, and freezegun would find and replace a plain alias.
+boot_time: Callable[[], float] = (
+    partial(time.monotonic) if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
+)
+"""Returns monotonic seconds from an arbitrary origin."""

@@ -438,31 +438,33 @@ class Served:
 class Effects:
     """The I/O that a node must perform after a turn, and data for its logs and metrics.
     ``NodeCore.perform_effects`` defines the order.
+
+    Most collections are empty in most turns. They are tuples, because the empty tuple is shared.
     """
 
     def __init__(self) -> None:
         self.messages: dict[NodeId, list[Envelope]] = {}
         """The messages that need no further sync, by destination."""
         self.append: Write | None = None
-        self.replies: list[Reply] = []
-        self.watched: list[Watched] = []
+        self.replies: tuple[Reply, ...] = ()
+        self.watched: tuple[Watched, ...] = ()
         self.flush: int | None = None
         """The id of an engine flush to run in a thread, and then to report with ``Flushed``."""
         self.rewrite = False
         """Whether to rewrite the engine's files in a thread, and then post ``Rewritten``."""
         self.reclaimed: tuple[tuple[int, str], ...] = ()
         """The number and the error message, if any, of each finished ``ReclaimRequested``."""
-        self.reads: list[DiskRead] = []
-        self.log_reads: list[LogRead] = []
+        self.reads: tuple[DiskRead, ...] = ()
+        self.log_reads: tuple[LogRead, ...] = ()
         self.retain_after: dict[GroupId, int] | None = None
         """For each group with a lagging follower, the index after which the write-ahead log must
         retain entries. None keeps the previous value. A new value must take effect before
         ``append``.
         """
-        self.transitions: list[Transition] = []
-        self.served: list[Served] = []
-        self.audit_records: list[AuditRecord] = []
-        self.refusals: dict[int, int] = {}
-        """Number of rejected client requests, by error code."""
+        self.transitions: tuple[Transition, ...] = ()
+        self.served: tuple[Served, ...] = ()
+        self.audit_records: tuple[AuditRecord, ...] = ()
+        self.refusals: tuple[tuple[int, int], ...] = ()
+        """Each error code with which client requests were rejected, and their number."""
         self.again = False
         """Whether unfinished work, such as a scan, needs another turn even without new events."""

@@ -62,7 +62,7 @@ MODULES = (
     *("transport/frame_stream", "peers/peer_streams", "clients/client_streams"),
     *("clients/request_streams", "clients/watch_streams", "multigroup/space", "multigroup/stalls"),
     *("kv/commands/ttl_pacing", "kv/transactions/backlog", "kv/versions/event_leases"),
-    "peers/layouts",
+    *("peers/layouts", "node/turns", "transport/wakeup", "varint"),
 )
 
 MYPY_CONFIG = """\

@@ -78,12 +78,14 @@ class Auditor:
         self._denials = 0
         self._recent: OrderedDict[bytes, None] = OrderedDict()
 
-    def take(self) -> list[AuditRecord]:
-        records, self._records = self._records, []
+    def take(self) -> tuple[AuditRecord, ...]:
         if self._denials > RECORDS_MAX:
-            records.append(AuditRecord(0, 0, "more", {"acts": self._denials - RECORDS_MAX}))
+            self._records.append(AuditRecord(0, 0, "more", {"acts": self._denials - RECORDS_MAX}))
         self._denials = 0
-        return records
+        if not self._records:
+            return ()
+        records, self._records = self._records, []
+        return tuple(records)
 
     def denied(
         self,

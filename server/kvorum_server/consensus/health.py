@@ -4,7 +4,6 @@ which are behind, and which have lost their state.
 The information comes from the followers' responses and is valid for one term only.
 """
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from kvorum_server.consensus.progress import Progress, ProgressState
@@ -27,7 +26,7 @@ class ReplicaHealth:
 
     __slots__ = ("_core", "_followers")
 
-    def __init__(self, core: "ConsensusCore", followers: Mapping[ReplicaId, Progress]) -> None:
+    def __init__(self, core: "ConsensusCore", followers: dict[ReplicaId, Progress]) -> None:
         self._core = core
         self._followers = followers
 
@@ -83,13 +82,13 @@ class ReplicaHealth:
 
         If no disk is full, return True regardless of which replicas are active.
         """
-        full_replicas = self.full_replicas()
-        if not full_replicas:
+        followers = self._followers
+        if not (self._core.disk_full or any(one.disk_full for one in followers.values())):
             return True
         with_space = {
             replica
-            for replica in self._active() - full_replicas
-            if replica == self._core.replica or self._keeps_up(self._followers[replica])
+            for replica in self._active() - self.full_replicas()
+            if replica == self._core.replica or self._keeps_up(followers[replica])
         }
         return has_quorum(self._core.log.configuration, with_space)
 

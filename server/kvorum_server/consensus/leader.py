@@ -601,6 +601,8 @@ class Leader:
         Entries of earlier terms are committed along with it.
         """
         core = self.core
+        if core.commit == core.log.last_index:
+            return
         index = quorum_index(core.log.configuration, self.matched())
         if index <= core.commit or core.log.term_of(index) != core.term:
             return

@@ -4,17 +4,32 @@ Values that can be read on demand, such as sizes and log indexes, are collected 
 scrape time.
 """
 
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator
+from typing import Final
 
 from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Effects, Served, Transition
 from kvorum_server.transport.rejections import Rejections
 from kvorum_server.types import GroupId
 
-# Not Final, because mypyc reports a final tuple of floats as unset.
-BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+# A list, because compiled code would box every element of a tuple of floats on each use.
+BOUNDS: Final = [
+    0.0005,
+    0.001,
+    0.0025,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+]
 """Upper bounds of the histogram buckets, in seconds. A final bucket is unbounded."""
 
 
@@ -38,7 +53,10 @@ class Histogram:
         self.total_seconds = 0.0
 
     def observe(self, seconds: float, count: int = 1) -> None:
-        self.counts[bisect_left(BOUNDS, seconds)] += count
+        bucket = 0
+        while bucket < len(BOUNDS) and seconds > BOUNDS[bucket]:
+            bucket += 1
+        self.counts[bucket] += count
         self.total_seconds += seconds * count
 
     def buckets(self) -> Iterator[tuple[str, int]]:
@@ -77,7 +95,7 @@ class Instruments:
         self.turns.observe(ended_at - started_at)
         for served in effects.served:
             self._count(served, ended_at)
-        for code, count in effects.refusals.items():
+        for code, count in effects.refusals:
             self.refusals[code] += count
         for transition in effects.transitions:
             self.transitions[transition.name] += 1

@@ -4,8 +4,6 @@ Everything is read on demand from the node's replicas. Two nodes may briefly hav
 so any decision that all nodes must agree on has to go through a log.
 """
 
-from collections.abc import Mapping
-
 from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.replica.replica import Replica
@@ -15,7 +13,7 @@ from kvorum_server.types import CATALOG_GROUP, Contact, GroupId, NodeId, Replica
 class ClusterView:
     """Reads `replicas`, which is not copied, so that later changes are visible."""
 
-    def __init__(self, replicas: Mapping[GroupId, Replica]) -> None:
+    def __init__(self, replicas: dict[GroupId, Replica]) -> None:
         self._replicas = replicas
 
     @property

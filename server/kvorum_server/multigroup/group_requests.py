@@ -285,7 +285,7 @@ class GroupRequests:
 
     def send_responses(self, outbox: Outbox) -> None:
         """Move the results of incoming calls from ``outbox.replies`` into GroupAnswer messages."""
-        if not outbox.replies:
+        if not self._served:
             return
         for connection, group in [place for place in outbox.replies if place[0] == NODES]:
             reply = outbox.replies.pop((connection, group))

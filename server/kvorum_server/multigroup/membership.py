@@ -178,7 +178,7 @@ class MembershipManager:
     @property
     def ticks_until_check(self) -> int:
         """The number of ticks until the membership of any group is checked again."""
-        is_settled = self._settled.issuperset(self._replicas.by_group)
+        is_settled = all(group in self._settled for group in self._replicas.by_group)
         return self._next_check_at() - self._ticks if is_settled else 1
 
     def _follow_limits(self, outbox: Outbox) -> None:

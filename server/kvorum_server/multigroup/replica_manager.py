@@ -161,6 +161,7 @@ class ReplicaManager:
         self._skipper = TickSkipper(
             config, self._replicas, self._membership, self._group_requests, self._writes
         )
+        self._outbox = Outbox(TurnBudget(config, self._clock), self._auditor, self.access.name_of)
         self._recover(recovered)
 
     def moved_to(self, address: str) -> None:
@@ -190,6 +191,7 @@ class ReplicaManager:
         self.bootstrap = bootstrap
         self._replicas.begin(bootstrap)
         self.config = self.access.config = self._replicas.config
+        self._outbox.budget = TurnBudget(self.config, self._clock)
 
     def _bootstrap(self, bootstrap: Bootstrap, outbox: Outbox) -> None:
         if self.bootstrap is not None:
@@ -211,7 +213,7 @@ class ReplicaManager:
     def turn(
         self,
         now: int,
-        events: Sequence[Event],
+        events: list[Event],
         moment: float = 0.0,
         waited: float = 0.0,
         wall_us: int = 0,
@@ -236,33 +238,23 @@ class ReplicaManager:
         6. Run queries, deliver watch events, continue snapshot transfers and start a checkpoint if
            one is due.
         """
-        outbox = Outbox(
-            budget=TurnBudget(self.config, self._clock),
-            auditor=self._auditor,
-            moment=moment,
-            arrived_at=moment - waited,
-            wall_us=wall_us,
-            name_of=self.access.name_of,
-        )
-        outbox.records = self._replicas.take_unwritten()
+        outbox = self._outbox
+        outbox.begin(moment, moment - waited, wall_us)
+        if self._replicas.has_unwritten:
+            outbox.records = self._replicas.take_unwritten()
         self._now = now
         self._level = self.directory.level
         for replica in self._active.values():
             replica.at(now)
-        for envelope in self._group_requests.take_own():
-            self._receive(self.identity, envelope, outbox)
+        if self._group_requests.has_work:
+            for envelope in self._group_requests.take_own():
+                self._receive(self.identity, envelope, outbox)
         if self._reclaims.has_work:
             self._reclaims.clean()
         for event in events:
             self._handle(event, outbox)
-        for replica in self._active.values():
-            if replica.requests.has_waiting:
-                self._count_sharers(replica)
-                replica.requests.admit_waiting(self._level, self.access.authorizer, outbox)
-            if replica.requests.has_new:
-                replica.requests.propose(self._level, outbox)
-        self._drain(list(self._active.values()), outbox)
-        self._drain(self._apply(outbox), outbox)
+        if self._active:
+            self._run_active(outbox)
         if len(self._overlay):
             self.checkpoints.rows_changed()
             self._overlay.flush()
@@ -281,6 +273,17 @@ class ReplicaManager:
         self._deactivate_idle()
         effects.again = self.has_work
         return effects
+
+    def _run_active(self, outbox: Outbox) -> None:
+        """Perform steps 2 to 4 of the turn."""
+        for replica in self._active.values():
+            if replica.requests.has_waiting:
+                self._count_sharers(replica)
+                replica.requests.admit_waiting(self._level, self.access.authorizer, outbox)
+            if replica.requests.has_new:
+                replica.requests.propose(self._level, outbox)
+        self._drain(list(self._active.values()), outbox)
+        self._drain(self._apply(outbox), outbox)
 
     @property
     def has_work(self) -> bool:

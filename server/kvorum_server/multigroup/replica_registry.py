@@ -263,6 +263,10 @@ class ReplicaRegistry:
             cache=self._cache,
         )
 
+    @property
+    def has_unwritten(self) -> bool:
+        return bool(self._unwritten)
+
     def take_unwritten(self) -> list[Record]:
         """Remove and return the records with which the next write to the log must start."""
         records, self._unwritten = self._unwritten, []

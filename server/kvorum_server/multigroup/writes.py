@@ -7,8 +7,7 @@ A message can also depend on earlier records only, for example if it acknowledge
 received before. If its turn has no records, such a message waits for the newest write in flight.
 """
 
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvorum_server.events import Write
@@ -37,7 +36,7 @@ class Writes:
 
     def __init__(self) -> None:
         self._last = 0
-        self._in_flight: deque[PendingWrite] = deque()
+        self._in_flight: list[PendingWrite] = []
 
     def __bool__(self) -> bool:
         return bool(self._in_flight)
@@ -57,10 +56,11 @@ class Writes:
             self._in_flight[-1].then.extend(outbox.when_durable)
         return None
 
-    def confirm(self, number: int) -> Iterator[PendingWrite]:
-        """Remove and yield the writes up to `number`, which are now durable."""
-        while self._in_flight and self._in_flight[0].number <= number:
-            yield self._in_flight.popleft()
+    def confirm(self, number: int) -> list[PendingWrite]:
+        """Remove and return the writes up to `number`, which are now durable."""
+        writes = self._in_flight
+        self._in_flight = [write for write in writes if write.number > number]
+        return [write for write in writes if write.number <= number]
 
     def check_invariants(self) -> None:
         numbers = [write.number for write in self._in_flight]

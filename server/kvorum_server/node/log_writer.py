@@ -9,8 +9,6 @@ Any other error from an append or sync stops the node. A failed sync is never re
 contents of the disk are then unknown.
 """
 
-import itertools
-from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -42,7 +40,7 @@ class LogWriter:
         self._begin_sync = sync
         self._appended = appended
         self._disk_full = disk_full
-        self._writes: deque[Write] = deque()
+        self._writes: list[Write] = []
         self._is_syncing = False
         self._was_busy = self._has_claimed = False
         self._busy_at = 0.0
@@ -139,14 +137,12 @@ class LogWriter:
         self._was_busy = True
         self._has_claimed = False
         newest = self._writes[count - 1].number
-        for _ in range(count):
-            self._writes.popleft()
+        self._writes = self._writes[count:]
         self._sync(newest)
 
     def _append(self, count: int) -> None:
         """Append the oldest `count` writes, or raise NoSpaceLeft and append none of them."""
-        oldest = itertools.islice(self._writes, count)
-        self._wal.append([record for write in oldest for record in write.records])
+        self._wal.append([record for write in self._writes[:count] for record in write.records])
 
     def _sync(self, newest: int | None) -> None:
         """Start a sync. `newest` is the last write that it makes durable, if there is one."""

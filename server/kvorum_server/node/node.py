@@ -67,6 +67,7 @@ from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import open_directory, record_corruption
 from kvorum_server.node.status import backup_header, node_status
+from kvorum_server.node.turns import Turns
 from kvorum_server.node.worker import Readers, Worker
 from kvorum_server.peers.peer_connections import PeerConnections
 from kvorum_server.storage.data_directory import (
@@ -109,8 +110,6 @@ class Node:
         self._alarm: asyncio.TimerHandle | None = None
         """The timer of the next tick."""
         self._health_at = self._machine_checked_at = 0.0
-        self._revoked: object = None
-        """The mapping of revoked certificates that connections were last checked against."""
 
     # --- Startup ---
 
@@ -158,6 +157,15 @@ class Node:
                 driver=self,
                 log=self._log,
                 backups=LastBackups(self.config.data),
+            )
+            self._turns = Turns(
+                core=self.core,
+                instruments=self._instruments,
+                slow_requests=self._slow_requests,
+                stopped=self._stopped,
+                fail=self._fail,
+                write_audit=self._write_audit_records,
+                close_revoked=self._close_revoked,
             )
             self._peers.streams = self.core.peers
             resources.callback(self._stop_ticking)
@@ -491,10 +499,10 @@ class Node:
             self._log.error("failed", reason=repr(error), exc_info=error)
             self._stopped.set_result(1)
 
-    def _guard(self, step: Callable[..., None], *arguments: float) -> None:
+    def _guard(self, step: Callable[[], None]) -> None:
         if not self._stopped.done():
             try:
-                step(*arguments)
+                step()
             except BaseException as error:  # noqa: BLE001 - a bug or hardware fault stops the node
                 self._fail(error)
 
@@ -513,20 +521,7 @@ class Node:
     # --- Driver interface (see node_core.py) ---
 
     def turn_soon(self) -> None:
-        self._loop.call_soon(self._guard, self._turn, boot_time())
-
-    def _turn(self, due_at: float) -> None:
-        begun_at = boot_time()
-        effects = self.core.turn(begun_at, begun_at - due_at, time.time_ns() // 1000)
-        # The generator yields only so that the simulator can crash the node between two effects.
-        for _ in self.core.perform_effects(effects):
-            pass
-        ended_at = boot_time()
-        self._instruments.record_turn(effects, begun_at, ended_at)
-        if effects.audit_records:
-            self._write_audit_records(effects.audit_records)
-        self._slow_requests.check(effects.served, ended_at)
-        self._close_revoked()
+        self._turns.schedule()
 
     def _node_using(self, serial: str) -> str:
         """Return the name of this node or of a connected peer if its certificate has the serial
@@ -537,11 +532,8 @@ class Node:
         return self._peers.node_using(serial)
 
     def _close_revoked(self) -> None:
-        revoked = self.core.manager.access.revoked_certificates
-        if revoked is not self._revoked:  # each change creates a new mapping
-            self._revoked = revoked
-            self._server.close_revoked()
-            self._peers.close_revoked()
+        self._server.close_revoked()
+        self._peers.close_revoked()
 
     def tick_at(self, at: float) -> None:
         if self._alarm is not None:

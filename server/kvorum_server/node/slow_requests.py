@@ -34,7 +34,7 @@ class SlowRequests:
         self._lines = 0
         self._suppressed = 0
 
-    def check(self, answered: Sequence[Served], now: float) -> None:
+    def check(self, answered: tuple[Served, ...], now: float) -> None:
         if self._limit_seconds:
             for served in answered:
                 if now - served.arrived_at >= self._limit_seconds:

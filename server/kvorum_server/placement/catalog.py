@@ -133,11 +133,11 @@ class CatalogMachine:
         self._is_reachable = is_reachable
         self._bootstrap = bootstrap
         self._meta_key = MetaRow.key(space)
-        self._level_key = self._meta_key + _LEVEL_KEY
+        self.level_key = self._meta_key + _LEVEL_KEY
         if overlay.get(self._meta_key) is None:
             level = _first_level(bootstrap)
             self._overlay.put(self._meta_key, MetaRow(format=rows_format(level)).encode())
-            self._overlay.put(self._level_key, _LEVEL.pack(level))
+            self._overlay.put(self.level_key, _LEVEL.pack(level))
             roster = Roster.from_bootstrap(bootstrap)
             for member in roster.members.values():
                 member.supported_level = max(member.supported_level, level)
@@ -147,7 +147,7 @@ class CatalogMachine:
         self.effort = 0
         self.unfinished: Sequence[Submission] = ()
         self.hash_due = False
-        self._meta, self._level, self.roster, self.accounts = self._load()
+        self._meta, self.level, self.roster, self.accounts = self._load()
         self.backups = self._load_backups()
         """The Unix time of each partition's last backup."""
         self.archives = ArchiveReports(space, overlay)
@@ -229,24 +229,24 @@ class CatalogMachine:
     def _admit_user_command(self, submission: Submission) -> Error | None:
         if submission.HasField("set_token_key"):
             return _invalid("this command is internal; only cluster nodes may send it")
-        if submission.HasField("rotate_token_key") and self._level < KEY_ROTATION_LEVEL:
+        if submission.HasField("rotate_token_key") and self.level < KEY_ROTATION_LEVEL:
             return _invalid(
                 f"rotating the key requires feature level {KEY_ROTATION_LEVEL}, but this cluster "
-                f"has {self._level}; upgrade all nodes, then run "
+                f"has {self.level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {KEY_ROTATION_LEVEL}'"
             )
-        if submission.HasField("revoke_certificate") and self._level < REVOCATION_LEVEL:
+        if submission.HasField("revoke_certificate") and self.level < REVOCATION_LEVEL:
             return _invalid(
                 f"revoking certificates requires feature level {REVOCATION_LEVEL}, but this "
-                f"cluster has {self._level}; upgrade all nodes, then run "
+                f"cluster has {self.level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {REVOCATION_LEVEL}'"
             )
         if submission.HasField("revoke_certificate") and not submission.revoke_certificate.undo:
             return self._check_not_in_use(submission.revoke_certificate.serial)
-        if self._level < USERS_LEVEL:
+        if self.level < USERS_LEVEL:
             return _invalid(
                 f"users need feature level {USERS_LEVEL}, but this cluster has "
-                f"{self._level}; upgrade all nodes, then run 'kvorum cluster level "
+                f"{self.level}; upgrade all nodes, then run 'kvorum cluster level "
                 f"{USERS_LEVEL}'"
             )
         if submission.HasField("set_auth") and submission.set_auth.enabled:
@@ -272,17 +272,17 @@ class CatalogMachine:
 
     def _admit_removal(self, name: str) -> Error | None:
         member = self.roster.named(name)
-        is_only_expected = self._level >= EXPECTED_FIRST_LEVEL and name in self.roster.expected
+        is_only_expected = self.level >= EXPECTED_FIRST_LEVEL and name in self.roster.expected
         if member is None or member.leaving_since or is_only_expected:
             return None  # the command starts no removal, so it cannot cost a quorum
         reason = self._removal_obstacle(member.identity)
         return _invalid(f"cannot remove {name}: {reason}") if reason else None
 
     def _admit_replicas(self, replicas: int) -> Error | None:
-        if self._level < REPLICAS_LEVEL:
+        if self.level < REPLICAS_LEVEL:
             return _invalid(
                 f"changing the number of replicas requires feature level {REPLICAS_LEVEL}, but "
-                f"this cluster has {self._level}; upgrade all nodes, then run "
+                f"this cluster has {self.level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {REPLICAS_LEVEL}'"
             )
         quorum = self._bootstrap.write_quorum
@@ -304,14 +304,14 @@ class CatalogMachine:
         return None
 
     def _check_archive(self, command: RecordArchive) -> Error | None:
-        problem = self.archives.problem(command, self._level)
+        problem = self.archives.problem(command, self.level)
         return _invalid(problem) if problem else None
 
     def _limits_problem(self, limits: Mapping[str, int]) -> str | None:
-        if self._level < RAISED_LIMITS_LEVEL:
+        if self.level < RAISED_LIMITS_LEVEL:
             return (
                 f"raising limits requires feature level {RAISED_LIMITS_LEVEL}, but this cluster "
-                f"has {self._level}; upgrade all nodes, then run "
+                f"has {self.level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {RAISED_LIMITS_LEVEL}'"
             )
         return raise_problem(self.config, limits)
@@ -334,7 +334,7 @@ class CatalogMachine:
                 if error is None:
                     result.done.SetInParent()
                 results.append(result.SerializeToString())
-        self._meta = MetaRow(entry.index, entry.term, entry.stamp, format=rows_format(self._level))
+        self._meta = MetaRow(entry.index, entry.term, entry.stamp, format=rows_format(self.level))
         self._overlay.put(self._meta_key, self._meta.encode())
         return results
 
@@ -350,10 +350,10 @@ class CatalogMachine:
             # A request for a format that this release does not know is ignored.
             self.hash_due = 0 < submission.hash_state.format <= HASH_FORMAT
             return None
-        if kind == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
+        if kind == "record_backup" and self.level >= BACKUP_TIMES_LEVEL:
             self._record_backup(submission.record_backup)
             return None
-        if kind == "renew_tokens" and self._level >= TOKEN_RENEWAL_LEVEL:
+        if kind == "renew_tokens" and self.level >= TOKEN_RENEWAL_LEVEL:
             self._renew_tokens(submission.renew_tokens.renewals)
             return None
         # `record_backup` and `renew_tokens` get here only below their feature levels. They must
@@ -375,8 +375,8 @@ class CatalogMachine:
             self._change(submission, index)
         except CatalogRejection as rejection:
             return _invalid(str(rejection))
-        if self._level >= REPLICAS_LEVEL:
-            self.roster.fill_catalog(index, catalog_voters(self.replicas, self._level))
+        if self.level >= REPLICAS_LEVEL:
+            self.roster.fill_catalog(index, catalog_voters(self.replicas, self.level))
         self._write(before, dict(self._rows(self.roster)))
         return None
 
@@ -401,7 +401,7 @@ class CatalogMachine:
     def _record_archive(self, command: RecordArchive, log_time: int) -> Error | None:
         if error := self._check_archive(command):
             return error
-        self.archives.record(command, self._level, log_time)
+        self.archives.record(command, self.level, log_time)
         return None
 
     def _renew_tokens(self, renewals: Iterable[TokenRenewal]) -> None:
@@ -420,14 +420,14 @@ class CatalogMachine:
             self._overlay.delete(self._key(Table.TOKEN, claims))
 
     def _change_users(self, submission: Submission, index: int) -> Error | None:
-        if self._level < USERS_LEVEL:
+        if self.level < USERS_LEVEL:
             return _invalid(
                 f"users need feature level {USERS_LEVEL}; raise the level with 'kvorum "
                 "cluster level'"
             )
         before = copy(self.accounts)
         try:
-            self.accounts.change(submission, index, level=self._level)
+            self.accounts.change(submission, index, level=self.level)
         except CatalogRejection as rejection:
             return _invalid(str(rejection))
         self._write_users(before, self.accounts)
@@ -482,13 +482,13 @@ class CatalogMachine:
             case "replace_member":
                 roster.replace(submission.replace_member)
             case "join_member":
-                if submission.join_member.supported_level < self._level:
+                if submission.join_member.supported_level < self.level:
                     raise CatalogRejection(self._too_old_message(submission.join_member.name))
-                roster.join(submission.join_member, index, level=self._level)
+                roster.join(submission.join_member, index, level=self.level)
             case "promote_member":
-                roster.promote(submission.promote_member.name, index, level=self._level)
+                roster.promote(submission.promote_member.name, index, level=self.level)
             case "remove_member":
-                roster.remove(submission.remove_member.name, index, level=self._level)
+                roster.remove(submission.remove_member.name, index, level=self.level)
             case "drain_member":
                 roster.drain(submission.drain_member)
             case "set_replicas":
@@ -506,7 +506,7 @@ class CatalogMachine:
                 self._write_users(before, self.accounts)
 
     def _too_old_message(self, name: str) -> str:
-        return f"{name} does not support level {self._level} of this cluster: upgrade that node"
+        return f"{name} does not support level {self.level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
         member = self.roster.members.get(described.identity)
@@ -515,7 +515,7 @@ class CatalogMachine:
                 f"cannot update the details of node {described.identity:016x}: it is not a member "
                 "of this cluster"
             )
-        if described.supported_level < self._level:
+        if described.supported_level < self.level:
             raise CatalogRejection(self._too_old_message(described.name))
         other = self.roster.named(described.name)
         if other is not None and other.identity != described.identity:
@@ -531,15 +531,15 @@ class CatalogMachine:
     def _raise_level(self, command: RaiseLevel) -> None:
         # Never lower the level. The log may already contain entries in the current level's formats,
         # which older releases cannot apply.
-        if command.level < self._level:
+        if command.level < self.level:
             return
         for member in self.members():
             if member.supported_level < command.level:
                 raise CatalogRejection(
                     f"{member.name} supports level {member.supported_level} only: upgrade that node"
                 )
-        self._level = command.level
-        self._overlay.put(self._level_key, _LEVEL.pack(command.level))
+        self.level = command.level
+        self._overlay.put(self.level_key, _LEVEL.pack(command.level))
 
     # --- Read ---
 
@@ -549,7 +549,7 @@ class CatalogMachine:
         if query.HasField("backup_header"):
             users = self.accounts.to_backup()
             limits = limits_of(self.config)
-            header = BackupHeader(level=self._level, settings=limits, users=users)
+            header = BackupHeader(level=self.level, settings=limits, users=users)
             return Result(backup_header=header.SerializeToString(deterministic=True))
         if query.HasField("users"):
             result.users.enabled = self.accounts.enabled
@@ -571,7 +571,7 @@ class CatalogMachine:
             )
             return result
         roster = self.roster
-        result.members.level = self._level
+        result.members.level = self.level
         result.members.replicas = self.replicas
         result.members.members.extend(self.members())
         result.members.expected.extend(expected for _, expected in sorted(roster.expected.items()))
@@ -589,10 +589,6 @@ class CatalogMachine:
         return self.roster.placements[group]
 
     @property
-    def level(self) -> int:
-        return self._level
-
-    @property
     def replicas(self) -> int:
         """The target number of voters of each partition."""
         return self.roster.replicas(self._bootstrap.replicas)
@@ -606,7 +602,7 @@ class CatalogMachine:
         # a token's expiry.
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             # Raising the level to its current value changes nothing.
-            return [Submission(raise_level=RaiseLevel(level=self._level))]
+            return [Submission(raise_level=RaiseLevel(level=self.level))]
         return []
 
     def deferred_requests(
@@ -639,7 +635,7 @@ class CatalogMachine:
     def check_invariants(self) -> None:
         meta, level, roster, accounts = self._load()
         assert meta == self._meta, "the meta row is stale"
-        assert level == self._level, "the level differs from its row"
+        assert level == self.level, "the level differs from its row"
         assert roster == self.roster, "the roster differs from the rows"
         assert accounts == self.accounts, "the accounts differ from the rows"
         assert self._load_backups() == self.backups, "the backup times differ from the rows"
@@ -682,7 +678,7 @@ class CatalogMachine:
         row = self._overlay.get(self._meta_key)
         assert row is not None, "the meta row is missing"
         meta = MetaRow.decode(self._space, row)
-        level_row = self._overlay.get(self._level_key)
+        level_row = self._overlay.get(self.level_key)
         level = INITIAL_LEVEL if level_row is None else _LEVEL.unpack(level_row)[0]
         roster = Roster()
         for row in self._scan(Table.MEMBER):

@@ -86,7 +86,8 @@ class ReplicaBase:
     @property
     def is_leader(self) -> bool:
         """Whether this replica believes that it leads, and is not rebuilding."""
-        return self.consensus.leader == self.replica and not self.consensus.rebuilding
+        leader = self.consensus.leader
+        return leader is not None and leader == self.replica and not self.consensus.rebuilding
 
     @property
     def is_replaying(self) -> bool:

@@ -80,31 +80,39 @@ class TurnBudget:
         self.apply_time = TimeSlice(clock)
         self.points_time = TimeSlice(clock)
         self.ranges_time = TimeSlice(clock)
-        self.commands = config.apply_commands_max
+        self._commands_max = config.apply_commands_max
+        self._rows_max = SLICES_PER_TURN * config.scan_slice_rows
+        self._reply_bytes_max = config.turn_reply_bytes_max
+        self.reset()
+
+    def reset(self) -> None:
+        self.apply_time.reset()
+        self.points_time.reset()
+        self.ranges_time.reset()
+        self.commands = self._commands_max
         """Commands to apply. An expensive one, such as a range delete, counts as several."""
-        self.points = config.apply_commands_max
+        self.points = self._commands_max
         """Single-key reads."""
-        self.rows = SLICES_PER_TURN * config.scan_slice_rows
+        self.rows = self._rows_max
         """Rows for range queries."""
-        self.reply_bytes = config.turn_reply_bytes_max
+        self.reply_bytes = self._reply_bytes_max
         """Bytes of query results."""
-        self.watch_effort = WATCH_EVENTS_PER_COMMAND * config.apply_commands_max
+        self.watch_effort = WATCH_EVENTS_PER_COMMAND * self._commands_max
         """Units of work for watches. Reading an event costs one unit. Delivering it costs more,
         depending on its size.
         """
 
 
 class Outbox:
+    """One object serves all turns, each of which calls :meth:`begin` and :meth:`into`."""
+
     def __init__(
         self,
         budget: TurnBudget | None = None,
         auditor: Auditor | None = None,
-        moment: float = 0.0,
-        arrived_at: float = 0.0,
-        wall_us: int = 0,
         name_of: Callable[[int], str] = str,
     ) -> None:
-        self.wall_us = wall_us
+        self.wall_us = 0
         """The Unix time in microseconds, or 0. It dates revisions and is reported to clients. The
         node's timeouts must not depend on it, because the system clock can jump.
         """
@@ -112,9 +120,9 @@ class Outbox:
         """Returns the name of the user with a given number."""
         self.budget = TurnBudget(Config()) if budget is None else budget
         self.auditor = Auditor((), is_on=False) if auditor is None else auditor
-        self.moment = moment
+        self.moment = 0.0
         """The monotonic time of the turn in seconds, for metrics, admission and scans."""
-        self.arrived_at = arrived_at
+        self.arrived_at = 0.0
         """When the turn's first event arrived, in seconds."""
         self.urgent: dict[NodeId, list[Envelope]] = {}
         self.messages: dict[NodeId, list[Envelope]] = {}
@@ -132,6 +140,12 @@ class Outbox:
         self.served = ServedRequests()
         self.refusals: dict[int, int] = {}
         """The number of rejected client requests, by error code."""
+
+    def begin(self, moment: float, arrived_at: float, wall_us: int) -> None:
+        self.moment = moment
+        self.arrived_at = arrived_at
+        self.wall_us = wall_us
+        self.budget.reset()
 
     def send(self, peer: NodeId, envelope: Envelope) -> None:
         """Queue a message for `peer` that need not wait for a sync."""
@@ -191,24 +205,30 @@ class Outbox:
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Move the output into `effects`, except the audit records, ``records``, and the messages
-        and callbacks that wait for a sync. The outbox must not be used afterwards.
+        """Move the output into `effects`, and leave the outbox empty. The caller must have taken
+        ``records``, and the messages and callbacks that wait for a sync.
         """
         if self.urgent:
-            effects.messages = self.urgent
             for peer, envelopes in self.messages.items():
-                effects.messages.setdefault(peer, []).extend(envelopes)
-        else:
-            effects.messages = self.messages
-        for reply in self.replies.values():
-            effects.replies.append(reply)
-        for watched in self.watchers.values():
-            effects.watched.append(watched)
-        effects.transitions = self.transitions
-        effects.reads = self.reads
-        effects.log_reads = self.log_reads
+                self.urgent.setdefault(peer, []).extend(envelopes)
+            self.messages, self.urgent = self.urgent, {}
+        if self.messages:
+            effects.messages, self.messages = self.messages, {}
+        if self.replies:
+            effects.replies, self.replies = tuple(self.replies.values()), {}
+        if self.watchers:
+            effects.watched, self.watchers = tuple(self.watchers.values()), {}
+        if self.transitions:
+            effects.transitions, self.transitions = tuple(self.transitions), []
+        if self.reads:
+            effects.reads, self.reads = tuple(self.reads), []
+        if self.log_reads:
+            effects.log_reads, self.log_reads = tuple(self.log_reads), []
+        if self.refusals:
+            effects.refusals, self.refusals = tuple(self.refusals.items()), {}
         effects.served = self.served.take()
-        effects.refusals = self.refusals
+        if self.records or self.held or self.when_durable:
+            self.records, self.held, self.when_durable = [], [], []
 
 
 def is_urgent(message: Message) -> bool:

@@ -405,8 +405,8 @@ class ReadQueue:
         responses: "ReadResponses",
     ) -> None:
         """Respond with `result`, unless the query can wait for a lock or an expiry."""
-        code: int = result.error.code
-        if code in (LOCKED, BUSY) and read.query.consistency != Query.STALE:
+        is_blocked = result.HasField("error") and result.error.code in (LOCKED, BUSY)
+        if is_blocked and read.query.consistency != Query.STALE:
             if read.query.any_replica and not self._replica.is_leader:
                 result = self._replica.not_leader()
             elif self._hold(connection, request, read, result):

@@ -68,7 +68,8 @@ from kvorum_server.types import (
 RAFT_REQUEST_TYPES: Final = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
 """The requests that get the response ``ReplicaRemoved`` if their sender was removed."""
 
-BACKLOG_ENTRIES_MAX, BACKLOG_BYTES_MAX = 16, 4096
+BACKLOG_ENTRIES_MAX: Final = 16
+BACKLOG_BYTES_MAX: Final = 4096
 """The limits up to which committed entries may wait for the next tick, to be applied together."""
 
 BACKLOG_TURNS_MAX: Final = 3

@@ -57,6 +57,10 @@ REBUILDING: Final = error_result(
 )
 
 
+LINEARIZABLE: Final[int] = Query.LINEARIZABLE
+STALE: Final[int] = Query.STALE
+OPTIMISTIC: Final[int] = Query.OPTIMISTIC
+
 FAST_COMMIT_MS: Final = 5
 FAST_COMMIT_AGE_MS: Final = 1000
 """Commits count as fast for ``FAST_COMMIT_AGE_MS`` after one has taken at most ``FAST_COMMIT_MS``
@@ -227,7 +231,7 @@ class Requests:
         ids = proposed.ids
         from_node = connection == NODES
         authorizer = None if from_node else authorize(proposed, replica)
-        if isinstance(authorizer, Error):
+        if authorizer is not None and isinstance(authorizer, Error):
             result = Result(error=authorizer).SerializeToString()
             self._reject(connection, list(ids), result, outbox)
             return
@@ -288,7 +292,8 @@ class Requests:
                 self._batch_is_due = True
             if query.HasField("lease"):
                 self._continue_revocation(query.lease.lease)
-            stale = query.consistency == Query.STALE
+            consistency: int = query.consistency
+            stale = consistency == STALE
             if stale and query.staleness_ms_max:
                 # The query ignores the locks that were acquired after this time.
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)
@@ -303,10 +308,10 @@ class Requests:
                 rejection = self._check_request(self.reads.waiting + 1, any_replica=any_replica)
             if rejection is not None:
                 replica.reply(connection, [request], [rejection], outbox)
-            elif stale or query.consistency == Query.OPTIMISTIC:
+            elif stale or consistency == OPTIMISTIC:
                 # An optimistic read needs no read index: its transaction is validated at commit.
                 self.reads.add_stale(connection, request, query, outbox.arrived_at)
-            elif query.consistency in (Query.LINEARIZABLE, Query.STALE):
+            elif consistency in (LINEARIZABLE, STALE):
                 self.reads.add(connection, request, query, outbox.arrived_at)
                 if not serves_as_follower:
                     self._new_reads_need_leader = True
@@ -615,18 +620,15 @@ class Requests:
         replica = self._replica
         position = 0
         # `applied` does not include the entry of `batch` yet.
-        moments = (
-            batch.arrived_at,
-            batch.taken_at,
-            *replica.log_timings.of(replica.applied[0] + 1),
-        )
+        durable_at, committed_at = replica.log_timings.of(replica.applied[0] + 1)
+        moments = (batch.arrived_at, batch.taken_at, durable_at, committed_at)
         # Rejections cost almost nothing. They would raise the limit while a backup locks all keys,
         # just before the same commands are retried and succeed.
         if batch.work and 2 * errors_in(results) <= len(results):
             self._limit.measure(
                 batch.work_in_log,
                 appended_at=batch.taken_at,
-                committed_at=moments[3],
+                committed_at=committed_at,
                 is_saturated=self.has_waiting,
             )
         for connection, ids in batch.clients:

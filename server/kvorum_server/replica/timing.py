@@ -3,7 +3,6 @@
 A *moment* is a monotonic time in seconds. Everything in one turn gets the same moment.
 """
 
-from collections import deque
 from typing import Final
 
 from kvorum_proto.command_pb2 import Query, Submission
@@ -29,8 +28,8 @@ class LogTimings:
     __slots__ = ("_committed", "_durable")
 
     def __init__(self) -> None:
-        self._durable: deque[tuple[int, float]] = deque()
-        self._committed: deque[tuple[int, float]] = deque()
+        self._durable: list[tuple[int, float]] = []
+        self._committed: list[tuple[int, float]] = []
 
     def durable(self, index: int, moment: float) -> None:
         self._durable.append((index, moment))
@@ -50,9 +49,9 @@ class LogTimings:
         self._committed.clear()
 
 
-def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
+def _moment_of(marks: list[tuple[int, float]], index: int) -> float:
     while marks and marks[0][0] < index:
-        marks.popleft()
+        marks.pop(0)
     return marks[0][1] if marks else 0.0
 
 
@@ -100,13 +99,17 @@ class ServedRequests:
         example: Submission | Query,
         moments: Moments,
     ) -> Served:
-        place = (group, operation, moments[0])
+        arrived_at, taken_at, durable_at, agreed_at = moments
+        place = (group, operation, arrived_at)
         served = self._of.get(place)
         if served is None:
-            served = Served(group, operation, *moments, example)
+            served = Served(group, operation, arrived_at, taken_at, durable_at, agreed_at, example)
             self._of[place] = served
         return served
 
-    def take(self) -> list[Served]:
-        """Return the samples in order of creation, without clearing them."""
-        return list(self._of.values()) if self._of else []
+    def take(self) -> tuple[Served, ...]:
+        """Remove and return the samples, in order of creation."""
+        if not self._of:
+            return ()
+        samples, self._of = self._of, {}
+        return tuple(samples.values())

@@ -31,12 +31,11 @@ class LocalFile:
 
     def write(self, offset: int, data: bytes) -> None:
         """Raise NoSpaceLeft on a full disk."""
-        view = memoryview(data)
         try:
-            while view:
-                written = os.pwrite(self._descriptor, view, offset)
+            while data:
+                written = os.pwrite(self._descriptor, data, offset)
                 offset += written
-                view = view[written:]
+                data = data[written:]
         except OSError as error:
             raise _translated(error) from error
 

@@ -373,11 +373,12 @@ class LiveEntries:
     ({5: (1, 3)}, {5: (4, 6)})
     """
 
-    __slots__ = ("_appends", "_segments", "ends")
+    __slots__ = ("_appends", "_newest", "_segments", "ends")
 
     def __init__(self) -> None:
         self._segments: dict[int, dict[GroupId, tuple[int, int]]] = {}
         self._appends: dict[int, dict[tuple[GroupId, ReplicaId], int]] = {}
+        self._newest = 0
         self.ends: dict[int, int] = {}
         """The offset at which each segment's writes end. Outdated for the newest segment."""
 
@@ -386,6 +387,7 @@ class LiveEntries:
         assert segment not in self._segments, f"segment {segment} has begun before"
         self._segments[segment] = {}
         self._appends[segment] = {}
+        self._newest = segment
 
     def forget(self, segment: int) -> None:
         del self._segments[segment]
@@ -395,9 +397,11 @@ class LiveEntries:
     def track(self, record: Record, state: LogState) -> None:
         """Account for an appended or replayed `record`, before it is applied to `state`."""
         match record:
+            case HardStateChanged():
+                pass  # frequent, and the patterns below are slow when compiled
             case EntriesAppended():
                 group, replica, entries = record.group, record.replica, record.entries
-                appends = self._appends[next(reversed(self._appends))]
+                appends = self._appends[self._newest]
                 appends[group, replica] = appends.get((group, replica), 0) + 1
                 first = entries[0].index
                 if first <= state.replicas[group].last_index:
@@ -412,7 +416,7 @@ class LiveEntries:
 
     def extend(self, group: GroupId, first: int, last: int) -> None:
         """Record that the entries `first` to `last` of `group` are in the newest segment."""
-        newest = self._segments[next(reversed(self._segments))]
+        newest = self._segments[self._newest]
         lowest, highest = newest.get(group, (first, first - 1))
         assert first == highest + 1, f"entry {first} of group {group} follows {highest}"
         newest[group] = (lowest, last)

@@ -55,6 +55,7 @@ _HEAD_BYTES: Final = _HEAD.size
 _KIND_OFFSET: Final = 8
 _START: Final = struct.Struct("<Q")
 _CLAIM: Final = struct.Struct("<QQQ")
+_CLAIM_KIND: Final[int] = RecordKind.CLAIM
 _CLAIM_FRAME_BYTES: Final = _HEAD.size + _CLAIM.size
 # The bytes after the checksum that all claim frames share, used to search for them.
 _CLAIM_PATTERN: Final = _HEAD.pack(0, _CLAIM.size, RecordKind.CLAIM, 0, 0)[_CRC.size :]
@@ -136,23 +137,30 @@ def check_prefix(data: bytes, number: int) -> None:
         )
 
 
-def write_bytes(frames: Sequence[Frame]) -> int:
+def write_bytes(frames: list[Frame]) -> int:
     """Return the size of a write of `frames`, including its claim."""
-    return _CLAIM_FRAME_BYTES + sum(_HEAD_BYTES + len(body) for _, _, _, body in frames)
+    size = _CLAIM_FRAME_BYTES
+    for frame in frames:
+        size += _HEAD_BYTES + len(frame[3])
+    return size
 
 
-def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> bytes:
+def encode_write(at: Position, claim: Position, frames: list[Frame]) -> bytes:
     """Encode a write of `frames` for the position `at`. The log is synced up to `claim`."""
-    number, offset = at
-    parts: list[bytes] = []
-    claim_body = _CLAIM.pack(*claim, write_bytes(frames))
-    for kind, group, replica, body in ((RecordKind.CLAIM, 0, 0, claim_body), *frames):
-        sealed = _SEALED.pack(number, offset, len(body), kind, group, replica)
-        parts.append(_CRC.pack(extend(extend(0, sealed), body)))
-        parts.append(sealed[_POSITION_BYTES:])
-        parts.append(body)
+    claim_body = _CLAIM.pack(claim.segment, claim.offset, write_bytes(frames))
+    parts = [_encode_frame(at.segment, at.offset, _CLAIM_KIND, 0, 0, claim_body)]
+    offset = at.offset + _CLAIM_FRAME_BYTES
+    for kind, group, replica, body in frames:
+        parts.append(_encode_frame(at.segment, offset, kind, group, replica, body))
         offset += _HEAD_BYTES + len(body)
     return b"".join(parts)
+
+
+def _encode_frame(
+    number: int, offset: int, kind: int, group: GroupId, replica: ReplicaId, body: bytes
+) -> bytes:
+    sealed = _SEALED.pack(number, offset, len(body), kind, group, replica) + body
+    return _CRC.pack(extend(0, sealed)) + sealed[_POSITION_BYTES:]
 
 
 def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:

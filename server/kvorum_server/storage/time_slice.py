@@ -35,6 +35,10 @@ class TimeSlice:
         self._seconds = seconds
         self._ends_at = 0.0
 
+    def reset(self) -> None:
+        """Start a new period with the next call of ``is_over``."""
+        self._ends_at = 0.0
+
     def is_over(self) -> bool:
         """Return whether the caller must continue its work in a later turn."""
         now = self._clock()

@@ -200,9 +200,9 @@ class WriteAheadLog:
         """
         assert records, "an append needs at least one record"
         self._check_usable()
-        self._append(records)
+        self._append(list(records))
 
-    def _append(self, records: Sequence[Record]) -> None:
+    def _append(self, records: list[Record]) -> None:
         frames = [frame_of(record) for record in records]
         size = write_bytes(frames)
         self._ensure_space(size)

@@ -296,9 +296,12 @@ class SessionTable:
         kept = [sequence for sequence in session.fresh if sequence in results]
         head = SESSION_ROW.pack(self._stamp, session.acknowledged_below, len(kept))
         parts = [head]
+        highest = 0
         for sequence in kept:
             result = results[sequence]
-            parts += (SESSION_RESULT.pack(sequence, len(result)), result)
+            parts.append(SESSION_RESULT.pack(sequence, len(result)))
+            parts.append(result)
+            highest = max(highest, sequence)
         parts.append(encoded_owner(session.owner))
         rows = session.rows
         below = session.acknowledged_below
@@ -310,7 +313,7 @@ class SessionTable:
         while rows and rows[-1][1] < below:
             self._overlay.delete(self._row_key(session.identity, rows.pop()[0]))
         self._overlay.put(self._row_key(session.identity, self._index), b"".join(parts))
-        rows.append((self._index, max(kept, default=0)))
+        rows.append((self._index, highest))
         session.last_index = self._index
         session.last_stamp = self._stamp
         session.fresh = []

@@ -170,7 +170,10 @@ class Timeline:
             trailer.revisions.append(first)
             trailer.authors.append(author)
         trailer.earlier_bytes = self._total_bytes
-        return self.extend_entry(trailer, revision, size_bytes)
+        if self.records_sizes:
+            trailer.entry_bytes = size_bytes
+            self._total_bytes += size_bytes
+        return self._keep(trailer, revision)
 
     def extend_entry(self, trailer: EventTrailer, revision: int, size_bytes: int) -> bytes:
         """Add `size_bytes` to the last entry's `trailer`. Return it encoded, with its length.
@@ -181,6 +184,10 @@ class Timeline:
         if self.records_sizes:
             trailer.entry_bytes += size_bytes
             self._total_bytes = trailer.earlier_bytes + trailer.entry_bytes
+        return self._keep(trailer, revision)
+
+    def _keep(self, trailer: EventTrailer, revision: int) -> bytes:
+        """Make `trailer` the last one, and return it encoded, with its length."""
         self._last = trailer
         self._last_revision = revision
         encoded = trailer.SerializeToString(deterministic=True)

@@ -13,7 +13,7 @@ from tests.unit.server.multigroup.manager_setup import GROUP, alone, get, put
 def effects_with(**attributes: object) -> Effects:
     effects = Effects()
     for name, value in attributes.items():
-        setattr(effects, name, value)
+        setattr(effects, name, tuple(value))
     return effects
 
 
@@ -30,7 +30,9 @@ def test_requests_are_counted_by_operation_and_outcome() -> None:
         ("get", 1, 0),
     }
     instruments = Instruments()
-    instruments.record_turn(effects_with(served=served, refusals={wire.MALFORMED: 1}), 99.0, 99.5)
+    instruments.record_turn(
+        effects_with(served=served, refusals=((wire.MALFORMED, 1),)), 99.0, 99.5
+    )
     assert dict(instruments.outcomes) == {
         ("put", "ok"): 2,
         ("increment", "refused"): 1,
@@ -139,9 +141,9 @@ def test_elections_and_new_leaders_are_counted() -> None:
 def test_activity_is_kept_for_limited_number_of_intervals() -> None:
     instruments = Instruments()
     served = Served(GROUP, "put", 0.0, 0.0, 0.0, 0.0, wire.Submission(), 100)
-    instruments.record_turn(effects_with(served=[served], refusals={wire.BUSY: 7}), 0.0, 0.004)
+    instruments.record_turn(effects_with(served=[served], refusals=[(wire.BUSY, 7)]), 0.0, 0.004)
     activity = ActivityLog(instruments, now=100.0)
-    instruments.record_turn(effects_with(served=[served], refusals={wire.BUSY: 5}), 0.0, 0.004)
+    instruments.record_turn(effects_with(served=[served], refusals=[(wire.BUSY, 5)]), 0.0, 0.004)
     activity.update(100.0 + INTERVAL_SECONDS / 2)
     assert activity.recent(103.0) == []
     activity.update(100.0 + INTERVAL_SECONDS)

@@ -165,7 +165,7 @@ class Machine:
     def turn_host(self, events: Sequence[Event]) -> Effects:
         """Pass events to the replica manager without handling the resulting effects."""
         self.turns += 1
-        return self.manager.turn(self.now, events, float(self.turns))
+        return self.manager.turn(self.now, list(events), float(self.turns))
 
     def sync(self) -> Effects:
         """Make all pending writes durable in one sync."""

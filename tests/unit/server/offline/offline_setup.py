@@ -58,7 +58,7 @@ class DiskNode:
 
     def turn(self, *events: Event) -> None:
         """Run the replica manager until it has no work left."""
-        waiting, again = self._perform(self.manager.turn(self.now, events))
+        waiting, again = self._perform(self.manager.turn(self.now, list(events)))
         while waiting or again:
             waiting, again = self._perform(self.manager.turn(self.now, waiting))
 
