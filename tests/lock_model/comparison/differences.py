@@ -166,14 +166,6 @@ def child_releases_lost_hold_of_parent(difference):
     return difference.version == "0.6.0" and is_lost and is_skipped
 
 
-def counted_release_outlasts_a_reported_loss(difference):
-    """In 0.6.0, a counted release can end a lost hold once `owned` has reported another loss."""
-    is_counted = "several acquisitions" in (difference.new.warning or "")
-    is_reported = difference.follows("owned", "release_if_owned")
-    is_lost = difference.follows("break", "expire") and difference.follows("release")
-    return difference.version == "0.6.0" and is_counted and is_reported and is_lost
-
-
 def try_is_refused_after_unreleased_loss(difference):
     """In 0.6.0, this refusal ends when the acquirer's finished thread is garbage collected."""
     is_try = difference.version == "0.6.0" and difference.step.action in TRIES
@@ -254,7 +246,6 @@ ACCEPTED = (
     ambiguous_call_is_reported,
     child_releases_block_of_parent,
     child_releases_lost_hold_of_parent,
-    counted_release_outlasts_a_reported_loss,
     try_is_refused_after_unreleased_loss,
     held_does_not_prevent_a_try,
     release_ends_a_manual_block,

@@ -3,9 +3,9 @@
 No model predicts the results. The generator tries each step, and after an unclean one, it replays
 the earlier steps and tries another.
 
-A script that releases the hold of a running block has no losses, generators or calls through a
-target. In such combinations, the released clients often contradict each other, or end the hold of
-an unrelated caller, so they are no reference.
+A script has at most one lost hold at a time. One that releases the hold of a running block has no
+losses, generators or calls through a target. Beyond these limits, the released clients often
+contradict each other, or end the hold of an unrelated caller, so they are no reference.
 """
 
 import random
@@ -85,7 +85,9 @@ class Chooser:
         is_shared = self.kind in SHARED_KINDS
         is_free = len(holders) < (PERMITS if is_shared else 1)
         acquires = 1 if is_free else 0.3 * (self.kind == "reentrant")
-        is_held = bool(holders) or unreleased(steps, execution.results) > 0
+        holds = unreleased(steps, execution.results)
+        is_held = bool(holders) or holds > 0
+        losses = self.losses * (len(holders) >= max(1, holds))
         weights = {
             "acquire": 8 * acquires,
             "try_acquire": 1 + acquires,
@@ -107,8 +109,8 @@ class Chooser:
             "fence": bool(holders),
             "write": bool(holders),
             "spawn": 0.7 * (len(actors.inboxes) < 2 + CHILDREN_MAX and not generator),
-            "break": self.losses * bool(holders),
-            "expire": self.losses * bool(holders),
+            "break": losses,
+            "expire": losses * (len(holders) == 1),
         }
         (action,) = self.random.choices(list(weights), list(weights.values()))
         number = len(steps)
