@@ -254,6 +254,10 @@ class StaleToken(KvorumError):
     """A resource has seen a newer fencing token, so the caller no longer holds the lock."""
 
 
+class Stopped(KvorumError):
+    """The event `stop` of `Queue.take` is set. No job was taken."""
+
+
 class WrongCluster(KvorumError):
     """Every endpoint belongs to a different cluster than the expected one."""
 

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 
 from apscheduler.schedulers.background import BackgroundScheduler
 
-from kvorum import Client, DeadlineExceeded
+from kvorum import Client, Stopped
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 CLOCK_ERROR_SECONDS = 3600
@@ -55,18 +55,17 @@ def schedule(kv, queue, period_seconds):
     return scheduler
 
 
-def work(queue, process, stopping):
-    """Call `process` for each job until `stopping` is set. A running job is completed first."""
-    while not stopping.is_set():
-        job = None
+def work(queue, process, stop):
+    """Call `process` for each job until `stop` is set. A running job is completed first."""
+    while True:
         try:
-            with queue.take(timeout=1) as job:
+            with queue.take(stop=stop) as job:
                 process(job.value.decode())
-        except Exception as error:
-            if job is None and isinstance(error, DeadlineExceeded):  # the queue is empty
-                continue
-            logging.exception("a job or the cluster has failed; the job will be retried")
-            stopping.wait(0.1)
+        except Stopped:
+            return
+        except Exception:
+            logging.exception("a job or the cluster has failed")
+            time.sleep(0.1)
 
 
 def report(period):
@@ -76,16 +75,13 @@ def report(period):
 
 
 def main(period_seconds):
-    stopping = threading.Event()
+    stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stopping.set())
+        signal.signal(number, lambda *_: stop.set())
     with Client() as kv:
         reports = kv.queue("reports", retry_delay=1, deliveries_max=10)
         scheduler = schedule(kv, reports, period_seconds)
-        # The main thread only runs the signal handler, which must not interrupt `stopping.wait`.
-        worker = threading.Thread(target=work, args=(reports, report, stopping))
-        worker.start()
-        worker.join()
+        work(reports, report, stop)
         scheduler.shutdown(wait=False)  # closing the client ends a claim that waits out an outage
 
 

@@ -16,7 +16,7 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
 from kvorum._recipes.locks.election import BlockingLeadership, Election, Leadership
 from kvorum._recipes.locks.inspection import LockInfo, break_hold, list_locks
-from kvorum._recipes.locks.leader_job import Stop, run_while_leading, underlying_interrupt
+from kvorum._recipes.locks.leader_job import run_while_leading, underlying_interrupt
 from kvorum._recipes.locks.lock import Lock
 from kvorum._recipes.locks.read_write_lock import ReadWriteLock
 from kvorum._recipes.locks.semaphore import Semaphore
@@ -24,6 +24,7 @@ from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
 from kvorum._recipes.party import Party
 from kvorum._recipes.queues.queue import Queue
+from kvorum._recipes.stop import Stop, check_stop
 from kvorum._recipes.view import View
 from kvorum._types import Bytes, Duration, Item, MaybeNone
 
@@ -473,6 +474,7 @@ class RecipeMethods(KeyValue):
 
             assert await kv.run_as_leader("reporter", report) == "done"
         """
+        check_stop(stop)
         election = self.election(name, ttl=ttl, cancel_on_loss=not is_for_thread())
         value = value or self._caller.environment.process()
         return await run_while_leading(election, value, function, stop or asyncio.Event())

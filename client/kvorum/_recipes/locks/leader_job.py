@@ -1,7 +1,6 @@
 """Run a function in one process at a time, for as long as that process is the leader."""
 
 import asyncio
-import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import TypeVar
@@ -20,17 +19,13 @@ from kvorum._errors import (
 from kvorum._io.logger import LOGGER
 from kvorum._recipes.locks.election import Election, Leadership
 from kvorum._recipes.locks.owner import Owner
+from kvorum._recipes.stop import Stop, until_set
 from kvorum._types import Bytes
 
 T = TypeVar("T")
 
 PAUSE_SECONDS = 0.5
 """The delay before a client campaigns again, which gives another candidate time to take over."""
-
-STOP_POLL_SECONDS = 0.1
-"""`stop` is polled, because a `threading.Event` cannot be awaited."""
-
-Stop = threading.Event | asyncio.Event
 
 OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome, TransactionAborted)
 LOSSES = (LeaseLost, LeaseNotFound, StaleToken)
@@ -70,8 +65,7 @@ async def _finishes_before(stop: Stop, call: Awaitable[object]) -> bool:
     """Await `call`, but cancel it when `stop` is set. Return False if `stop` is set."""
 
     async def poll() -> None:
-        while not stop.is_set():
-            await asyncio.sleep(STOP_POLL_SECONDS)
+        await until_set(stop)
         limit.reschedule(0)  # a deadline in the past cancels `call`
 
     try:

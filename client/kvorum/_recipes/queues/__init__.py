@@ -6,7 +6,7 @@ keys          The keys of a job in each state. Read this module first.
 job           The context manager that `Queue.take` returns.
 deliveries    The start and the end of a delivery.
 claims        The assignment of free jobs to consumers.
-timer         The timeout of `Queue.take`.
+timer         The `timeout` and `stop` of `Queue.take`.
 schedule      The move of delayed jobs into the line when they are due.
 repair        Listing, removing and retrying jobs.
 """

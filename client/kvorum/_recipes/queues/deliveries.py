@@ -23,6 +23,7 @@ from kvorum._recipes.queues.claims import Claims, Taken
 from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.queues.schedule import leader_time_ms
 from kvorum._recipes.queues.timer import TakeTimer
+from kvorum._recipes.stop import Stop
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Compare, TxnResult
 from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
@@ -81,14 +82,15 @@ class Deliveries:
                 "transaction's client"
             )
 
-    async def take(self, timeout: Duration | None) -> Taken:
+    async def take(self, timeout: Duration | None, stop: Stop | None) -> Taken:
         """Wait for a job that has a delivery left, and claim it."""
         caller = self.client.caller
         policy = self._policy
-        timer = TakeTimer(None if timeout is None else as_timeout(timeout), caller.seconds(None))
-        if policy.is_set:
-            await check_level(self.client, "retry_delay and deliveries_max", "take", None)
+        seconds = None if timeout is None else as_timeout(timeout)
+        timer = TakeTimer(seconds, caller.seconds(None), stop)
         async with timer.running(f"no job arrived in {self.name}"):
+            if policy.is_set:
+                await check_level(self.client, "retry_delay and deliveries_max", "take", None)
             while True:
                 taken = await self._claims.claim(timer)
                 if taken is None:  # the lease was lost, so register again

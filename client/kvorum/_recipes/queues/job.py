@@ -14,6 +14,7 @@ from kvorum._kv.jobs import Completion
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._recipes.queues.claims import Taken
 from kvorum._recipes.queues.deliveries import Deliveries
+from kvorum._recipes.stop import Stop
 from kvorum._types import Duration
 
 
@@ -30,10 +31,16 @@ class Job:
     """
 
     def __init__(
-        self, deliveries: Deliveries, *, timeout: Duration | None, cancel_on_loss: bool
+        self,
+        deliveries: Deliveries,
+        *,
+        timeout: Duration | None,
+        stop: Stop | None,
+        cancel_on_loss: bool,
     ) -> None:
         self._deliveries = deliveries
         self._timeout = timeout
+        self._stop = stop
         self._guard = LossGuard(
             LeaseLost,
             f"the job of {deliveries.name}",
@@ -120,7 +127,7 @@ class Job:
 
     async def __aenter__(self) -> Self:
         with self._reentry:
-            self._taken = await self._deliveries.take(self._timeout)
+            self._taken = await self._deliveries.take(self._timeout, self._stop)
         contender = self._taken.contender
         completion = self._taken.completion
         # Once a transaction has finished the job, the end of the lease is not a loss.

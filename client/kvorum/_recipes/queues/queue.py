@@ -18,6 +18,7 @@ from kvorum._recipes.queues.job import BlockingJob, Job
 from kvorum._recipes.queues.keys import Keys, digits_of
 from kvorum._recipes.queues.repair import JobInfo, JobState, QueueCounts, Repair, check_state
 from kvorum._recipes.queues.schedule import leader_time_ms
+from kvorum._recipes.stop import Stop, check_stop
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Put, TxnResult
 
@@ -154,17 +155,20 @@ class Queue:
             txn.success.add(put=put)
         return self._client.caller.start_command(route, batch, TXN, timeout)
 
-    def take(self, *, timeout: Duration | None = None) -> Job:
+    def take(self, *, timeout: Duration | None = None, stop: Stop | None = None) -> Job:
         """Return a context manager that waits for the next job and claims it on entry.
 
         Args:
             timeout: The time to wait for a job, in seconds; None waits forever.
+            stop: A `threading.Event` or `asyncio.Event` that ends the wait when it is set, for
+                example by a signal handler. A job that is already running is not interrupted.
 
         Returns:
             The `Job` to enter with `async with`.
 
         Raises:
             DeadlineExceeded: No job arrived in time. Raised on entering the job.
+            Stopped: `stop` is set. Raised on entering the job.
 
         Example::
 
@@ -173,7 +177,10 @@ class Queue:
             async with exports.take(timeout=10) as job:
                 assert job.value == b"users.csv"
         """
-        return Job(self._deliveries, timeout=timeout, cancel_on_loss=self._cancel_on_loss)
+        check_stop(stop)
+        return Job(
+            self._deliveries, timeout=timeout, stop=stop, cancel_on_loss=self._cancel_on_loss
+        )
 
     async def size(self, *, timeout: Duration | None = None) -> int:
         """Count the jobs in the queue that are not finished yet.

@@ -1,4 +1,4 @@
-"""The timeout of `Queue.take` (see `queues.claims`).
+"""The `timeout` and `stop` of `Queue.take` (see `queues.claims`).
 
 Like `WaitTimer`, the timer starts only when the take has to wait. It differs in two ways:
 
@@ -6,22 +6,28 @@ Like `WaitTimer`, the timer starts only when the take has to wait. It differs in
   up a delivery without being processed.
 - Consumers read without waiting for transactions, so they may not see a job whose transaction has
   already committed. Before expiring, the timer therefore confirms that there is no job.
+
+`stop` does not interrupt a claim either, but it needs no such confirmation.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
-from kvorum._errors import DeadlineExceeded, KvorumError
+from kvorum._errors import DeadlineExceeded, KvorumError, Stopped
 from kvorum._recipes.contender import PAUSE_SECONDS
+from kvorum._recipes.stop import Stop, until_set
 from kvorum._recipes.wait_timeout import timed_out
 
 
 class TakeTimer:
-    """Cancels a take that has waited for `seconds`; None waits forever."""
+    """Cancels a take that has waited for `seconds`, or whose `stop` is set."""
 
-    def __init__(self, seconds: float | None, grace_seconds: float) -> None:
+    def __init__(
+        self, seconds: float | None, grace_seconds: float, stop: Stop | None = None
+    ) -> None:
         self._seconds = seconds
+        self._stop = stop
         self._grace_seconds = grace_seconds
         """How long the expiry may be postponed while `expects_job` returns True."""
         self._limit = asyncio.timeout(None)
@@ -29,21 +35,26 @@ class TakeTimer:
         self._alarm: asyncio.TimerHandle | None = None
         self._expiry: asyncio.Task[None] | None = None
         self._is_paused = False
+        self._is_stopped = False
+        """Stays True even if the application clears `stop` again."""
         self.expects_job: Callable[[], Awaitable[bool]] | None = None
         """Returns whether the waiting consumer may get a job that is already in the queue."""
 
     @asynccontextmanager
     async def running(self, message: str) -> AsyncIterator[None]:
         """Enclose the take, and raise `DeadlineExceeded` with `message` if the timer expires."""
+        self._raise_if_stopped()
+        stopping = None if self._stop is None else asyncio.create_task(self._obey(self._stop))
         try:
             async with self._limit:
                 yield
         except TimeoutError:
+            self._raise_if_stopped()
             if self._seconds is None or not self._limit.expired():
                 raise
             raise timed_out(DeadlineExceeded, message, self._seconds) from None
         finally:
-            for pending in (self._alarm, self._expiry):
+            for pending in (self._alarm, self._expiry, stopping):
                 if pending is not None:
                     pending.cancel()
 
@@ -55,6 +66,7 @@ class TakeTimer:
 
     def pause(self) -> None:
         """Prevent the expiry until `resume`, because a claim is about to be sent."""
+        self._raise_if_stopped()  # `stop` may have been set since the last poll
         self._is_paused = True
         self._limit.reschedule(None)
 
@@ -78,6 +90,15 @@ class TakeTimer:
         if self._sleep is not None and not self._sleep.expired():
             self._sleep.reschedule(asyncio.get_running_loop().time())
 
+    def _raise_if_stopped(self) -> None:
+        if self._is_stopped or (self._stop is not None and self._stop.is_set()):
+            raise Stopped("no job was taken, because the event 'stop' is set") from None
+
+    async def _obey(self, stop: Stop) -> None:
+        await until_set(stop)
+        self._is_stopped = True
+        await self._expire()
+
     def _ring(self) -> None:
         self._expiry = asyncio.create_task(self._expire())
 
@@ -92,7 +113,9 @@ class TakeTimer:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _is_job_expected(self) -> bool:
+        if self._is_stopped or self.expects_job is None:
+            return False
         try:
-            return self.expects_job is not None and await self.expects_job()
+            return await self.expects_job()
         except KvorumError:  # an outage must not extend the timeout
             return False
