@@ -10,7 +10,7 @@ transactions, and a client that dies during a commit does not stop the other con
 """
 
 from asyncio import CancelledError, Future
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -23,19 +23,13 @@ from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, send_grant, while_held
 from kvorum._recipes.mirror import mirrored, read_state, until_deleted
-from kvorum._recipes.queues.keys import DIGITS, Keys, match
+from kvorum._recipes.queues.keys import DIGITS, WATCHERS, Keys, match
 from kvorum._recipes.queues.schedule import FIRST_READ_SHARE
 from kvorum._recipes.queues.timer import TakeTimer
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
 
-WATCHERS = 8
-"""The number of waiting consumers that watch a queue for new jobs.
-
-Any further consumers sleep until they are near the front of the line, so that a new job does not
-wake all consumers.
-"""
 KEYS_READ = 32
 """The initial limit on the number of keys that a consumer reads when it searches the queue for a
 free job. If a search reaches the limit without finding a job, the `Queue` object raises its own
@@ -79,8 +73,8 @@ class Claims:
         if taken is None:
             self._expects_free_job = False
             timer.resume()
-            with schedule.watching():
-                taken = await self._take_in_turn(timer)
+            with schedule.watching() as report_position:
+                taken = await self._take_in_turn(timer, report_position)
         if taken is not None and not taken.contender.is_held:  # another consumer may get the job
             kept_lease = taken.contender.kept_lease
             self._withdraw([taken.job], kept_lease.lease)
@@ -130,7 +124,9 @@ class Claims:
             return None
         return self._taken(holder, holder.token, results)
 
-    async def _take_in_turn(self, timer: TakeTimer) -> Taken | None:
+    async def _take_in_turn(
+        self, timer: TakeTimer, report_position: Callable[[int], None]
+    ) -> Taken | None:
         """Register as a consumer, and wait for a job. Return None if the lease is lost first."""
         leases = self._client.leases
         started_at = leases.now()
@@ -141,7 +137,7 @@ class Claims:
         async def wait() -> Taken | None:
             timer.resume()
             try:
-                return await self._wait(contender, timer)
+                return await self._wait(contender, timer, report_position)
             except (DeadlineExceeded, Locked):
                 timer.begin()  # as in `_take_directly`
                 raise
@@ -157,7 +153,9 @@ class Claims:
             contender.lose()
         return taken
 
-    async def _wait(self, contender: Contender, timer: TakeTimer) -> Taken | None:
+    async def _wait(
+        self, contender: Contender, timer: TakeTimer, report_position: Callable[[int], None]
+    ) -> Taken | None:
         """Wait for the job of `contender`, and claim it. Return None if its key is deleted."""
         is_direct = True  # whether a direct claim would have succeeded too
         while True:
@@ -167,6 +165,7 @@ class Claims:
             ) as mirror:
                 async for lines in mirror:
                     jobs, ahead = match(lines, contender.key)
+                    report_position(len(ahead))
                     if ahead or not jobs:
                         is_direct = False
                     if jobs:
@@ -263,7 +262,7 @@ class Claims:
         timeout = client.caller.seconds(None)
         seconds = min(FIRST_READ_SHARE * timeout + 2 * round_trip, timeout)
         # Check the schedule first, because the reads miss a job that enters the line after them.
-        is_moving = client.schedules.of(keys).may_have_due_jobs(waiting_since)
+        is_moving = await client.schedules.of(keys).may_have_due_jobs(waiting_since)
         # This range is above all job ids, so it has no keys. A transaction that is adding a job
         # locks the range, and the read then fails with `Locked`.
         query = Query()

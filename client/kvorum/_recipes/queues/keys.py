@@ -23,6 +23,12 @@ from kvorum._operations import Delete, Operation, Put, RecipeKey, prefix_end
 from kvorum_proto import command_pb2 as wire
 
 DIGITS = 16
+WATCHERS = 8
+"""The number of waiting consumers that watch a queue for new and for due jobs.
+
+Any further consumers sleep until they are near the front of the line, so that a job does not wake
+all consumers.
+"""
 
 
 def digits_of(number: int) -> bytes:

@@ -4,13 +4,18 @@ Consumers do this, so the cluster needs no scheduler. A take first checks for du
 client has just done so. While takes are waiting, one task of their client sleeps until the earliest
 due time. A move is a conditional txn, so competing clients move a job only once.
 
+Waiting clients take turns, so that the cost of a job does not grow with their number. A client
+postpones each check according to the *position* of its first take, which is the number of consumers
+ahead of that take. The first consumer therefore moves a job, and the next ones find nothing to move
+unless the first has failed. Beyond the first `WATCHERS` positions, a client checks only rarely.
+
 Due times are on the wall clock of the partition's leader, which all clients share. Unlike log time,
 that clock is also valid in a restored cluster. A wrong clock only makes jobs early or late.
 """
 
 import asyncio
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context
 
@@ -20,13 +25,19 @@ from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import Field, Txn, prefix_end, write_txn
 from kvorum._recipes.mirror import until_put
-from kvorum._recipes.queues.keys import DIGITS, Keys
+from kvorum._recipes.queues.keys import DIGITS, WATCHERS, Keys
 from kvorum._types import Duration, ScanResult
 from kvorum_proto.command_pb2 import CommandBatch, Query
 
 CHECK_SECONDS = 0.2
 """The minimum time between a client's checks, unless the client knows of a due job or has delayed
 one itself. A delayed job can be late by this time.
+"""
+TURN_SECONDS = 0.2
+"""The time that a consumer has to move a due job before the next consumer checks."""
+STANDBY_SECONDS = 10.0
+"""The time between the checks of a client that is not among the first `WATCHERS`. The consumers
+ahead may all run release 0.5, which does not move jobs.
 """
 SLEEP_SECONDS_MAX = 30.0
 """The longest sleep until a due time, because the leader's clock may be corrected at any time."""
@@ -53,7 +64,10 @@ class Schedule:
         self._started_at = -math.inf
         self._checked_at = -math.inf
         self._moves_max = MOVES_MAX
-        self._waiters = 0
+        self._positions: dict[object, int] = {}
+        """The position of each waiting take, or `WATCHERS` while it is unknown."""
+        self._turn: asyncio.Future[None] | None = None
+        """Completing this future makes `_until_turn` recompute its delay."""
         self._task: asyncio.Task[None] | None = None
         self._revision = 0
         """The revision of the latest check; 0 if that check failed."""
@@ -66,11 +80,16 @@ class Schedule:
         """Make the next take check for due jobs, because this client has delayed a job."""
         self._checked_at = -math.inf
 
-    def may_have_due_jobs(self, waiting_since: float) -> bool:
+    async def may_have_due_jobs(self, waiting_since: float) -> bool:
         """Return whether a take that has waited since `waiting_since` may be missing a due job."""
+        if self._position():  # this client may have postponed a check
+            await self.check()
         # Ignore later checks, or other takes could keep this one from timing out.
         is_checking = _is_running(self._check) and self._started_at <= waiting_since
         return is_checking or self._due_at <= self._now()
+
+    def _position(self) -> int:
+        return min(self._positions.values(), default=WATCHERS)
 
     def _now(self) -> float:
         return self._caller.environment.clock()
@@ -167,17 +186,29 @@ class Schedule:
         return response.succeeded
 
     @contextmanager
-    def watching(self) -> Iterator[None]:
-        """Move jobs when they become due, for as long as the calling take waits."""
+    def watching(self) -> Iterator[Callable[[int], None]]:
+        """Move jobs when they become due, for as long as the calling take waits.
+
+        Yield the function with which the take reports its position.
+        """
+        take = object()
+
+        def report_position(position: int) -> None:
+            has_advanced = position < self._positions[take]
+            self._positions[take] = position
+            if has_advanced and self._turn is not None and not self._turn.done():
+                self._turn.set_result(None)
+
         if not _is_running(self._task):
             # The task serves all takes, so it must not keep the context of one.
             self._task = asyncio.create_task(self._follow(), context=Context())
-        self._waiters += 1
+            self._turn = None  # it may belong to an earlier event loop
+        self._positions[take] = WATCHERS
         try:
-            yield
+            yield report_position
         finally:
-            self._waiters -= 1
-            if not self._waiters:
+            del self._positions[take]
+            if not self._positions:
                 task, self._task = self._task, None
                 if task is not None:
                     task.cancel()
@@ -187,15 +218,28 @@ class Schedule:
             # Most takes wait only briefly. They cancel this task during the sleep, before it has
             # opened a watch on the delayed jobs.
             await asyncio.sleep(self._seconds_until_check())
+            await self._until_turn()
             if check := self._current_check():
                 await asyncio.wait([check])
             try:
                 if self._revision:
-                    await self._until_next_job()
+                    if self._position() < WATCHERS:
+                        await self._until_next_job()
                     continue
             except KvorumError:  # for example, the user has too many watches
                 pass
             await asyncio.sleep(ERROR_PAUSE_SECONDS)
+
+    async def _until_turn(self) -> None:
+        """Wait until the consumers ahead have had the time to move the due jobs."""
+        loop = asyncio.get_running_loop()
+        started_at = loop.time()
+        while position := self._position():
+            seconds = position * TURN_SECONDS if position < WATCHERS else STANDBY_SECONDS
+            turn = self._turn = loop.create_future()
+            await asyncio.wait([turn], timeout=started_at + seconds - loop.time())
+            if not turn.done():
+                return
 
     async def _until_next_job(self) -> None:
         """Wait until the earliest job is due, or an earlier one is added."""
@@ -222,7 +266,7 @@ class Schedules:
         schedules = self._by_prefix
         if keys.later not in schedules:
             if len(schedules) >= SCHEDULES_MAX:
-                for idle in [prefix for prefix in schedules if not schedules[prefix]._waiters]:
+                for idle in [prefix for prefix in schedules if not schedules[prefix]._positions]:
                     del schedules[idle]
             schedules[keys.later] = Schedule(self._caller, keys)
         return schedules[keys.later]

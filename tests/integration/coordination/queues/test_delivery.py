@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, DeadlineExceeded, InvalidRequest, LeaseLost
-from kvorum._recipes.queues.claims import KEYS_READ, WATCHERS
+from kvorum._recipes.queues.claims import KEYS_READ
+from kvorum._recipes.queues.keys import WATCHERS
 from kvorum._recipes.queues.queue import Queue
 from tests.kit.cluster import (
     Cluster,

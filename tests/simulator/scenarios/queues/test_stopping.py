@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from kvorum import Stopped
-from kvorum._recipes.queues.claims import WATCHERS
+from kvorum._recipes.queues.keys import WATCHERS
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import now, states
 
