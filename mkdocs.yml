@@ -73,6 +73,7 @@ nav:
       - reference/cli.md
       - reference/errors.md
       - reference/locks.md
+      - reference/queues.md
       - reference/etcd.md
       - reference/wire.md
       - reference/storage.md

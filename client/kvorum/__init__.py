@@ -91,9 +91,9 @@ from kvorum._recipes.locks.read_write_lock import BlockingReadWriteLock, ReadWri
 from kvorum._recipes.locks.semaphore import BlockingSemaphore, Semaphore
 from kvorum._recipes.optimistic import BlockingOptimistic, Optimistic
 from kvorum._recipes.party import BlockingParty, BlockingPresence, Party, Presence
+from kvorum._recipes.queues.info import JobInfo, QueueCounts, QueueInfo
 from kvorum._recipes.queues.job import BlockingJob, Job
 from kvorum._recipes.queues.queue import BlockingQueue, Queue
-from kvorum._recipes.queues.repair import JobInfo, QueueCounts
 from kvorum._recipes.view import BlockingView, View
 from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._typed.client import BlockingTypedClient, TypedClient
@@ -254,6 +254,7 @@ __all__ = [
     "PutResult",
     "Queue",
     "QueueCounts",
+    "QueueInfo",
     "RangeTooLarge",
     "ReadWriteLock",
     "ReclaimedSpace",

@@ -171,6 +171,7 @@ class Client(Blocking[AsyncClient]):
     election = factory(AsyncClient.election, BlockingElection)
     run_as_leader = blocking_run_as_leader
     queue = factory(AsyncClient.queue, BlockingQueue)
+    queues = blocking(AsyncClient.queues)
     party = factory(AsyncClient.party, BlockingParty)
     barrier = factory(AsyncClient.barrier, BlockingBarrier)
     double_barrier = factory(AsyncClient.double_barrier, BlockingDoubleBarrier)

@@ -176,7 +176,7 @@ class DecodeError(KvorumError, ValueError):
     """A stored value cannot be decoded as text, as JSON or by a `Codec`.
 
     Attributes:
-        key: The key that has the value.
+        key: The key that has the value; empty for the value of a job.
     """
 
     def __init__(self, message: str, key: bytes) -> None:

@@ -60,6 +60,16 @@ def as_bytes(value: Bytes, name: str) -> bytes:
     raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; {remedy}")
 
 
+def as_payload(value: Bytes) -> bytes:
+    """Like `as_bytes`, for the values of recipes, which `AsyncClient.typed` does not encode."""
+    if isinstance(value, (dict, list)):
+        raise TypeError(
+            f"value must be str or bytes, not {type(value).__name__}; convert it first, for "
+            "example with json.dumps"
+        )
+    return as_bytes(value, "value")
+
+
 def as_text(value: str, name: str) -> str:
     """Return `value`, or raise `InvalidRequest` if it cannot be encoded as UTF-8.
 

@@ -5,7 +5,7 @@
 
 rule_files: [kvorum.rules.yml]
 evaluation_interval: 30s
-group_eval_order: [kvorum.records, kvorum.availability, kvorum.disk, kvorum.backups, kvorum.replication, kvorum.load]
+group_eval_order: [kvorum.records, kvorum.availability, kvorum.disk, kvorum.backups, kvorum.replication, kvorum.load, kvorum.queues]
 
 tests:
   - name: busy cluster
@@ -43,6 +43,11 @@ tests:
       # Every scrape sees transactions in flight. One client crashes, and its transaction times out.
       - {series: 'kvorum_group_transactions{job="kvorum", instance="n1", group="1"}', values: "40x120"}
       - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n1", group="1"}', values: "0.02x60 15 61 0.02x60"}
+      # The workers need ten minutes for a burst of jobs. Many other jobs are delayed.
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="waiting"}', values: "3x60 50000-5000x10 3x50"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="delayed"}', values: "90000x120"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="failed"}', values: "0x120"}
+      - {series: 'kvorum_queue_oldest_job_age_seconds{job="kvorum", instance="n1", queue="mail"}', values: "1x60 0+60x10 1x50"}
       # A million keys expire together.
       - {series: 'kvorum_group_expiry_lag_seconds{job="kvorum", instance="n1", group="1"}', values: "0.02x60 60+60x3 0.02x60"}
       - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.05x30 0.4 0.05 0.9 0.3 0.05x90"}

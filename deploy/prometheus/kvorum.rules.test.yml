@@ -7,7 +7,7 @@
 
 rule_files: [kvorum.rules.yml]
 evaluation_interval: 2m
-group_eval_order: [kvorum.records, kvorum.availability, kvorum.disk, kvorum.backups, kvorum.replication, kvorum.load]
+group_eval_order: [kvorum.records, kvorum.availability, kvorum.disk, kvorum.backups, kvorum.replication, kvorum.load, kvorum.queues]
 
 tests:
   - name: one node of three is down
@@ -440,3 +440,19 @@ tests:
           - {labels: '{alertname="KvorumArchiveDamaged", severity="warning", job="kvorum", archive="/c"}', value: 1}
           - {labels: '{alertname="KvorumArchiveGap", severity="warning", job="kvorum", archive="/c"}', value: 1}
       - {expr: *now, eval_time: 24h10m, exp_samples: []}
+
+  - name: the workers of a queue stop, and its partition changes its leader
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="waiting"}', values: "2000x99 stale"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n2", queue="mail", state="waiting"}', values: "_x101 2000x112 0x20"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="failed"}', values: "1x214 0x20"}
+      - {series: 'kvorum_queue_oldest_job_age_seconds{job="kvorum", instance="n1", queue="mail"}', values: "0+60x214 0x20"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumQueueBacklog", severity="warning", job="kvorum", queue="mail"}', value: 1}
+          - {labels: '{alertname="KvorumQueueJobTooOld", severity="warning", job="kvorum", queue="mail"}', value: 1}
+          - {labels: '{alertname="KvorumQueueJobsFailed", severity="warning", job="kvorum", queue="mail"}', value: 1}
+      - {expr: *now, eval_time: 3h40m, exp_samples: []}

@@ -425,3 +425,38 @@ groups:
             Clients cannot connect to the node, or are disconnected. The node logs 'connections
             rejected' with the remedy for this limit.
           manual: docs/operate/security.md#connection-limits
+
+  # Only the leader of its partition reports a queue, so `last_over_time` bridges a change of leader.
+  # The thresholds suit jobs that take seconds. Use the label `queue` to give a queue its own rule.
+  - name: kvorum.queues
+    rules:
+      - alert: KvorumQueueBacklog
+        expr: max by (job, queue) (last_over_time(kvorum_queue_jobs{state="waiting"}[2m])) > 1000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} jobs are waiting in the queue {{ $labels.queue }}"
+          description: >-
+            Jobs arrive faster than the workers complete them. Check that the workers are running,
+            or start more of them.
+          manual: docs/operate/monitoring.md#queues
+      - alert: KvorumQueueJobTooOld
+        expr: max by (job, queue) (last_over_time(kvorum_queue_oldest_job_age_seconds[2m])) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job in the queue {{ $labels.queue }} is {{ $value | humanizeDuration }} old"
+          description: >-
+            The queue has no workers or too few, or a job hangs. 'kvorum queue list NAME --state
+            running' shows the worker and the age of each running job.
+          manual: docs/operate/monitoring.md#queues
+      - alert: KvorumQueueJobsFailed
+        expr: max by (job, queue) (last_over_time(kvorum_queue_jobs{state="failed"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Failed jobs in the queue {{ $labels.queue }}: {{ $value | humanize }}"
+          description: >-
+            These jobs are not delivered again. 'kvorum queue list NAME --state failed' shows their
+            errors. Fix the cause, and then retry or remove the jobs.
+          manual: docs/operate/monitoring.md#queues

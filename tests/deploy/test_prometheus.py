@@ -45,7 +45,7 @@ MACHINE_DEPENDENT_ALERTS = (
     "KvorumLeaderKeepsChanging",
 )
 """Alerts that other load on the test machine's disk or CPUs can trigger."""
-CLUSTER_SPECIFIC_LABELS = ("job", "instance", "group", "peer", "version", "archive")
+CLUSTER_SPECIFIC_LABELS = ("job", "instance", "group", "peer", "version", "archive", "queue")
 """Labels whose values differ between clusters."""
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
 
@@ -357,6 +357,8 @@ async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path:
             await kv.put("key", "a follower redirects this put, which counts as a rejection")
         await prometheus.wait_for("KvorumNoBackup")
         async with cluster.certified("root") as kv:
+            await kv.grant("status", "mail", read=True)
+            await kv.queue("mail").put("job", delay=3600)
             await kv.backup(io.BytesIO())
             report = RecordArchive(location="/a", time_us=1, interval_seconds=10)
             await record_archive(kv._caller, report)

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from datetime import timedelta
 
 import click
 
 from kvorum import LockInfo
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
-from kvorum_cli.views.output import as_typed, escape, json_field, name_of, write_json, write_line
+from kvorum_cli.views.output import (
+    age_text,
+    as_typed,
+    escape,
+    json_field,
+    name_of,
+    write_json,
+    write_line,
+)
 from kvorum_cli.views.table import console, print_renderables, table_of
 
 SHOWN_OWNER_BYTES = 100
@@ -42,7 +49,8 @@ def list_locks(name: str | None) -> None:
         column.overflow = "fold"
     for info in found:
         kind = f"{info.mode} lock" if info.mode else info.kind
-        cells = kind, escape(info.name), info.state, str(info.token), _age(info), _owner(info)
+        age = age_text(info.age, info.is_older)
+        cells = kind, escape(info.name), info.state, str(info.token), age, _owner(info)
         table.add_row(*cells)
     print_renderables(console(settings().color), table)
 
@@ -70,12 +78,6 @@ def break_lock(name: str, token: int) -> None:
 
 def _json(info: LockInfo) -> dict[str, object]:
     return asdict(info) | json_field("name", info.name) | json_field("owner", info.owner)
-
-
-def _age(info: LockInfo) -> str:
-    if info.age is None:
-        return "-"
-    return f"{'>' if info.is_older else ''}{timedelta(seconds=int(info.age))}"
 
 
 def _owner(info: LockInfo) -> str:

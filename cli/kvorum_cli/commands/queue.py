@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from dataclasses import asdict
+from collections.abc import Callable
+from dataclasses import asdict, astuple
 from datetime import datetime
-from typing import get_args
+from typing import TypeVar, get_args
 
 import click
 
-from kvorum import AsyncClient, DeadlineExceeded, Job, JobInfo
+from kvorum import AsyncClient, DeadlineExceeded, Job, JobInfo, QueueCounts
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
@@ -34,6 +35,7 @@ from kvorum_cli.settings import (
     show_help_without_subcommand,
 )
 from kvorum_cli.views.output import (
+    age_text,
     as_typed,
     counted,
     escape,
@@ -44,6 +46,8 @@ from kvorum_cli.views.output import (
     write_value,
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
+
+T = TypeVar("T")
 
 SHOWN_VALUE_BYTES = 60
 JOB_ID = click.IntRange(min=1, max=2**63 - 1)
@@ -220,11 +224,12 @@ def size(name: str) -> None:
     "list",
     cls=Command,
     examples="""
+    kvorum queue list
     kvorum queue list mail
     kvorum queue list mail --state failed
     """,
 )
-@click.argument("name")
+@click.argument("name", required=False)
 @state_option
 @click.option(
     "--limit",
@@ -232,29 +237,64 @@ def size(name: str) -> None:
     default=100,
     show_default=True,
     metavar="N",
-    help="The maximum number of jobs; 0 lists all.",
+    help="The maximum number of jobs or queues; 0 lists all.",
 )
-def list_jobs(name: str, state: JobState | None, limit: int) -> None:
-    """List and count the jobs of a queue."""
+def list_jobs(name: str | None, state: JobState | None, limit: int) -> None:
+    """List the queues, or the jobs of the queue NAME.
 
-    async def read(client: AsyncClient) -> tuple[list[JobInfo], dict[str, int]]:
-        source = client.queue(name_of(name))
-        jobs = [job async for job in source.jobs(state, limit=limit)]
-        return jobs, asdict(await source.counts())
+    WORKER shows where a job is running and for how long, or where and when it last failed. Without
+    NAME, lists every queue that you may read, with the AGE of its oldest waiting, running or due
+    job. '>' marks a lower bound, because the history has been compacted.
+    """
+    if name is not None:
+        _list_jobs(name, state, limit)
+    elif state is not None:
+        raise click.UsageError("--state selects the jobs of one queue; give the queue's NAME")
+    else:
+        _list_queues(limit)
 
-    jobs, counts = call(read, name)
+
+def _list_queues(limit: int) -> None:
+    found = call(lambda client: client.queues(), "")
+    shown = found[: limit or None]
     if settings().json:
-        write_json({"jobs": [_json(job) for job in jobs], "counts": counts})
+        write_json({"queues": [asdict(info) | json_field("name", info.name) for info in shown]})
         return
-    table = table_of(">JOB", "STATE", ">DELIVERIES", "VALUE", "LAST ERROR")
+    table = table_of("NAME", ">WAITING", ">RUNNING", ">DELAYED", ">FAILED", ">CONSUMERS", ">AGE")
+    table.columns[0].no_wrap = False
+    table.columns[0].overflow = "fold"
+    for info in shown:
+        counts = map(str, astuple(info.counts))
+        table.add_row(escape(info.name), *counts, age_text(info.age, info.is_older))
+    print_renderables(console(settings().color), table)
+    if len(shown) < len(found):
+        write_line(f"{len(found)} queues; showing the first {limit}, see --limit")
+
+
+def _list_jobs(name: str, state: JobState | None, limit: int) -> None:
+    def read(convert: Callable[[JobInfo], T]) -> tuple[list[T], QueueCounts]:
+        async def run(client: AsyncClient) -> tuple[list[T], QueueCounts]:
+            source = client.queue(name_of(name))
+            # Convert each job as it arrives, so that only the printed part of its value is kept.
+            rows = [convert(job) async for job in source.jobs(state, limit=limit)]
+            return rows, await source.counts()
+
+        return call(run, name)
+
+    if settings().json:
+        jobs, counts = read(_json)
+        write_json({"jobs": jobs, "counts": asdict(counts)})
+        return
+    rows, counts = read(_cells)
+    table = table_of(">JOB", "STATE", ">DELIVERIES", "VALUE", "LAST ERROR", "WORKER")
     for column in table.columns[3:]:
         column.no_wrap = False
         column.overflow = "fold"
-    for job in jobs:
-        table.add_row(*_cells(job))
+    for row in rows:
+        table.add_row(*row)
     print_renderables(console(settings().color), table)
-    summary = ", ".join(f"{counts[state]} {state}" for state in get_args(JobState))
-    rest = f"; showing the first {limit}, see --limit" if jobs and len(jobs) == limit else ""
+    summary = ", ".join(f"{getattr(counts, state)} {state}" for state in get_args(JobState))
+    rest = f"; showing the first {limit}, see --limit" if rows and len(rows) == limit else ""
     write_line(summary + rest)
 
 
@@ -267,12 +307,21 @@ def _json(job: JobInfo) -> dict[str, object]:
 def _cells(job: JobInfo) -> tuple[str, ...]:
     state: str = job.state
     if job.due is not None:
-        state += f" until {datetime.fromtimestamp(job.due).astimezone():%Y-%m-%d %H:%M:%S}"
+        state += f" until {_local_time(job.due)}"
     value = escape(job.value[:SHOWN_VALUE_BYTES])
     if len(job.value) > SHOWN_VALUE_BYTES:
         value += "..."
     error = "-" if job.error is None else escape(job.error.encode())
-    return str(job.id), state, str(job.deliveries), value, error
+    worker = "-" if job.worker is None else escape(job.worker.encode())
+    if job.age is not None:
+        worker += f" for {age_text(job.age, job.is_older)}"
+    elif job.failed_at is not None:
+        worker += f" at {_local_time(job.failed_at)}"
+    return str(job.id), state, str(job.deliveries), value, error, worker
+
+
+def _local_time(seconds: float) -> str:
+    return f"{datetime.fromtimestamp(seconds).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
 @queue.command(cls=Command, examples="kvorum queue remove mail 4711")

@@ -13,7 +13,7 @@ from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END
-from kvorum._recipes.queues.repair import JobState
+from kvorum._recipes.queues.info import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
 from kvorum._undo import removed_ttls, snapshots
 from kvorum._undo.reach import undo_since

@@ -11,6 +11,7 @@ import json
 import os
 import shlex
 import sys
+from datetime import timedelta
 from pathlib import Path
 from typing import BinaryIO, TextIO
 
@@ -99,6 +100,17 @@ def json_item(item: Item, *, keys_only: bool = False) -> dict[str, object]:
         "version": item.version,
         "lease": item.lease,
     }
+
+
+def age_text(seconds: float | None, is_older: bool) -> str:
+    """Format an age. `is_older` marks it as a lower bound.
+
+    >>> age_text(61.5, False), age_text(3600, True), age_text(None, False)
+    ('0:01:01', '>1:00:00', '-')
+    """
+    if seconds is None:
+        return "-"
+    return f"{'>' if is_older else ''}{timedelta(seconds=int(seconds))}"
 
 
 def counted(count: int, noun: str) -> str:

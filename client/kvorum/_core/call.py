@@ -203,7 +203,7 @@ class CommandCall(Call):
         self.uncertain = False
         """Whether an attempt that is no longer in flight may have been applied."""
         self.urgent = False
-        self.waits_for_space = True
+        self.waits_for_space = decoder.waits_for_space
 
     def size(self) -> int:
         """Return the encoded size. Before the first send, it omits the session and sequence."""

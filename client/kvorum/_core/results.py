@@ -47,6 +47,8 @@ class Decoder(Generic[T_co]):
     waits_for_locks: bool = True
     # The name that error messages use for the request. If it is empty, they use `arm`.
     request: str = ""
+    # Whether to retry a write until its deadline while the cluster lacks space.
+    waits_for_space: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,7 @@ class BrowsingMethods(KeyValue):
             assert [entry.key for entry in entries] == [b"app/db/", b"app/name"]
             assert entries[0].is_prefix and entries[1].item.value == b"shop"
         """
-        listing = _Listing(self._caller, prefix, delimiter, timeout)
+        listing = Listing(self._caller, prefix, delimiter, timeout)
         query = Query()
         query.range.key, query.range.range_end = range_of(None, None, prefix)
         query.range.keys_only = keys_only
@@ -81,7 +81,9 @@ class BrowsingMethods(KeyValue):
         return _scan.Paged(listing.pages(query, last, as_whole(limit, "limit")))
 
 
-class _Listing:
+class Listing:
+    """Reads one level of keys, and skips the keys below each common prefix."""
+
     def __init__(
         self, caller: Caller, prefix: Bytes, delimiter: Bytes, timeout: Duration | None
     ) -> None:

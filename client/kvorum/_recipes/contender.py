@@ -16,7 +16,7 @@ from functools import partial
 from typing import TypeVar
 from weakref import ref
 
-from kvorum._core.results import PUT, TXN
+from kvorum._core.results import PUT, TXN, Decoder
 from kvorum._errors import DeadlineExceeded, Locked, Unavailable, UnknownOutcome
 from kvorum._kv.fence import Fence, own_fence
 from kvorum._kv.guard import Loss
@@ -32,6 +32,7 @@ from kvorum_proto.command_pb2 import (
     RangeResult,
     Result,
     Submission,
+    TxnResult,
 )
 
 T = TypeVar("T")
@@ -231,6 +232,7 @@ async def send_grant(
     lease: int,
     ttl_ms: int,
     undo: Callable[[], None] | None = None,
+    decoder: Decoder[TxnResult] = TXN,
 ) -> tuple[Contender, list[Result]]:
     """Send a txn that ends with the grant of `lease` and a put under `prefix`.
 
@@ -249,7 +251,7 @@ async def send_grant(
     connections.registrations.add(registration)
     since = leases.now()
     try:
-        response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
+        response = await caller.command(caller.dispatcher.route(group), batch, decoder, None)
         since = await leases.renew_if_late(group, lease, ttl=ttl_ms / 1000, since=since)
         leases.check_open()
     except (Unavailable, DeadlineExceeded):  # the txn was not applied

@@ -23,6 +23,8 @@ from kvorum._recipes.locks.semaphore import Semaphore
 from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
 from kvorum._recipes.party import Party
+from kvorum._recipes.queues.info import QueueInfo
+from kvorum._recipes.queues.listing import list_queues
 from kvorum._recipes.queues.queue import Queue
 from kvorum._recipes.stop import Stop, check_stop
 from kvorum._recipes.view import View
@@ -518,6 +520,24 @@ class RecipeMethods(KeyValue):
                 assert job.value == b"cat.png"
         """
         return Queue(self._recipes, name, ttl, cancel_on_loss, retry_delay, deliveries_max)
+
+    async def queues(self, *, timeout: Duration | None = None) -> tuple[QueueInfo, ...]:
+        """List the queues that have jobs or waiting consumers, and that the user may read.
+
+        Args:
+            timeout: The deadline for each request, in seconds.
+
+        Returns:
+            The queues, ordered by name. A client with a `namespace` gets only the queues in that
+            namespace.
+
+        Example::
+
+            await kv.queue("invoices").put("2027-01")
+            backlogs = {queue.name: queue.counts.waiting for queue in await kv.queues()}
+            assert backlogs[b"invoices"] == 1
+        """
+        return await list_queues(self._recipes, timeout)
 
     def party(self, name: Bytes, *, ttl: Duration = 10.0) -> Party:
         """Create a party: a group of live clients that all clients can list.

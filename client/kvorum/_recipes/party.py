@@ -23,7 +23,7 @@ from kvorum._blocking import (
 )
 from kvorum._errors import ClientClosed, InvalidRequest, KvorumError
 from kvorum._kv.reentry_check import ReentryCheck
-from kvorum._operations import as_bytes, as_ttl_ms
+from kvorum._operations import as_payload, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
@@ -150,7 +150,7 @@ class Party:
             async with party.join("10.0.0.1") as presence:
                 assert (await party.members())[0].token == presence.token
         """
-        return Presence(self._client, self._prefix, as_bytes(value, "value"), self._ttl_ms)
+        return Presence(self._client, self._prefix, as_payload(value), self._ttl_ms)
 
     async def members(self, *, timeout: Duration | None = None) -> tuple[Participant, ...]:
         """List the current members.

@@ -43,3 +43,8 @@ def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
     encoded = namespace + encoded
     tagged = encoded if has_tag else b"{%s}" % encoded
     return RecipeKey(b"\x00%s\x00%s\x00" % (kind.encode(), tagged))
+
+
+def untagged(tagged: bytes) -> bytes:
+    """Remove the braces that `recipe_prefix` puts around a name without a hash tag."""
+    return tagged[1:-1] if tag_of(tagged) == tagged[1:-1] else tagged

@@ -16,8 +16,8 @@ from kvorum._interrupts import is_interrupt
 T = TypeVar("T")
 
 
-def decode_value(key: bytes, value: bytes, decode: Callable[[bytes], T]) -> T:
-    """Return `decode(value)`. If that fails, raise a `DecodeError` that names `key`."""
+def decode_value(key: bytes, value: bytes, decode: Callable[[bytes], T], subject: str = "") -> T:
+    """Return `decode(value)`, or raise a `DecodeError` that names `subject` or `key`."""
     try:
         return decode(value)
     except Exception as error:
@@ -25,7 +25,8 @@ def decode_value(key: bytes, value: bytes, decode: Callable[[bytes], T]) -> T:
             raise
         reason = " ".join(str(error).split())
         raise DecodeError(
-            f"cannot decode the value of {key!r}: {type(error).__name__}: {reason}", key
+            f"cannot decode the value of {subject or repr(key)}: {type(error).__name__}: {reason}",
+            key,
         ) from error
 
 

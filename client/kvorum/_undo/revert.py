@@ -4,10 +4,10 @@ import inspect
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import BinaryIO
 
-from kvorum._core.call import CommandCall
 from kvorum._core.results import PUT
 from kvorum._errors import (
     ClientClosed,
@@ -100,11 +100,8 @@ class RevertMethods(KeyValue):
         batch.submissions.add().put.key = marker
         table = await caller.table("restore_point", timeout)
         route = caller.dispatcher.route(table.group_of(marker))
-        call, future = caller.start_command(route, batch, PUT, timeout)
-        assert isinstance(call, CommandCall), "a put is a command"
         # The application may be about to free space with a delete, which must not be delayed.
-        call.waits_for_space = False
-        await caller.finish((call, future))
+        await caller.command(route, batch, replace(PUT, waits_for_space=False), timeout)
         await self.delete(marker, timeout=timeout)
 
     async def revert(

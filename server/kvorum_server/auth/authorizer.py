@@ -10,7 +10,7 @@ from kvorum_server.auth.permission_checks import (
     may_renew,
 )
 from kvorum_server.auth.permissions import Permissions
-from kvorum_server.auth.subjects import EVERYTHING, spans_locks
+from kvorum_server.auth.subjects import EVERYTHING, spans_recipes
 from kvorum_server.auth.user_limits import UNSTORED_SESSION
 from kvorum_server.config import UINT64_MAX, Config
 from kvorum_server.types import CATALOG_GROUP, GroupId
@@ -146,12 +146,12 @@ class Authorizer:
     def query(self, query: Query) -> Error | None:
         """Return an error if the user may not run `query`, and None otherwise.
 
-        If `query` lists locks and the user may read only some keys, it is not denied, but changed
-        to return only the locks that the user may read.
+        If `query` lists locks or queues and the user may read only some keys, it is not denied, but
+        changed to return only those that the user may read.
         """
         error = authorize_query(self._permissions, query, self._keys_of_lease)
         if error is not None:
-            if self._permissions.reads and _lists_locks(query.range):
+            if self._permissions.reads and _lists_recipes(query.range):
                 query.range.readable_bounds[:] = self._permissions.reads
                 return None
             self._denied(query, error)
@@ -166,9 +166,9 @@ def unconfirmed(reason: str) -> Error:
     return Error(code=UNAVAILABLE, message=message)
 
 
-def _lists_locks(query: Range) -> bool:
-    # A count ignores `readable_bounds`, so it would include locks that the user may not read.
-    return not (query.count_only or query.with_total) and spans_locks(query.key, query.range_end)
+def _lists_recipes(query: Range) -> bool:
+    # A count ignores `readable_bounds`, so it would include recipes that the user may not read.
+    return not (query.count_only or query.with_total) and spans_recipes(query.key, query.range_end)
 
 
 def _may_grant_lease(submission: Submission) -> bool:

@@ -18,7 +18,8 @@ from kvorum_server.types import TO_THE_END
 FIRST_KEY: Final = b"\x01"
 """The smallest key that an application can use. Keys that start with a zero byte are internal."""
 EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
-LOCK_KINDS: Final = (b"election", b"lock", b"read_write_lock", b"semaphore")
+LISTED_KINDS: Final = (b"election", b"lock", b"queue", b"read_write_lock", b"semaphore")
+"""The kinds of recipe that any user can list. The listing omits the names that it may not read."""
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
@@ -41,11 +42,11 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     return _strip_braces(name), b""
 
 
-def spans_locks(key: bytes, range_end: bytes) -> bool:
-    """Return whether the range contains only locks of one kind, but of more than one name."""
+def spans_recipes(key: bytes, range_end: bytes) -> bool:
+    """Return whether the range contains only recipes of one kind, but of more than one name."""
     is_within_kind = any(
         b"\x00" + kind + b"\x00" <= key < range_end <= b"\x00" + kind + b"\x01"
-        for kind in LOCK_KINDS
+        for kind in LISTED_KINDS
     )
     return is_within_kind and subject_of(key, range_end) == EVERYTHING
 

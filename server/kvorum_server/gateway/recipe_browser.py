@@ -1,8 +1,7 @@
 """Reads the state of locks, elections and queues from their internal keys, for the dashboard.
 
-All reads use the viewer's permissions. A listing requires permission to read all keys, and a single
-lock, election or queue requires permission to read its name. Any replica may respond,
-however stale (``max_staleness=0``).
+All reads use the viewer's permissions. A lock, election or queue requires permission to read its
+name, and a listing omits the others. Any replica may respond, however stale (``max_staleness=0``).
 """
 
 import asyncio
@@ -12,10 +11,10 @@ from kvorum_server.auth.subjects import subject_of
 from kvorum_server.gateway.key_browser import READ_SECONDS, encode, preview
 from kvorum_server.gateway.overview import Json
 from kvorum_server.gateway.sdk import (
+    Inspection,
     JobState,
     Keys,
     RecipeKey,
-    Repair,
     contenders_of,
     recipe_prefix,
 )
@@ -71,7 +70,7 @@ async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes
 async def _describe(client: AsyncClient, kind: str, prefix: RecipeKey) -> Json:
     name, _ = subject_of(prefix, b"")
     if kind == "queue":
-        state = await _queue(client, Keys(prefix))
+        state = await _queue(client, name, Keys(prefix))
     else:
         entries = await _contenders(client, kind, prefix)
         state = {"count": await _count(client, prefix), "entries": entries}
@@ -94,22 +93,26 @@ async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list
     ][:ENTRIES_MAX]
 
 
-async def _queue(client: AsyncClient, keys: Keys) -> Json:
+async def _queue(client: AsyncClient, name: bytes, keys: Keys) -> Json:
     """Return a queue's counts, and its oldest jobs in each state."""
-    repair = Repair(client._recipes, keys, READ_SECONDS, max_staleness=0)
-    counts = await repair.counts()
+    inspection = Inspection(client._recipes, keys, READ_SECONDS, max_staleness=0)
+    summary = await inspection.summary(name)
+    counts = summary.counts
     states: tuple[JobState, ...] = ("running", "waiting", "delayed", "failed")
     present = [state for state in states if getattr(counts, state)]
     entries: list[Json] = []
     for state in present:
-        async for page in repair.pages(state, ENTRIES_MAX // len(present)):
+        async for page in inspection.pages(state, ENTRIES_MAX // len(present)):
             entries += map(_entry, page)
     return {
         "count": counts.waiting + counts.running + counts.delayed,
+        "waiting": counts.waiting,
         "running": counts.running,
         "delayed": counts.delayed,
         "failed": counts.failed,
         "consumers": counts.consumers,
+        "age": summary.age,
+        "is_older": summary.is_older,
         "entries": entries,
     }
 
@@ -122,6 +125,10 @@ def _entry(job: JobInfo) -> Json:
         "deliveries": job.deliveries,
         "error": job.error,
         "due": job.due,
+        "worker": job.worker,
+        "failed_at": job.failed_at,
+        "age": job.age,
+        "is_older": job.is_older,
         **preview(job.value),
     }
 

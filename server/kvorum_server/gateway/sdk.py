@@ -37,8 +37,9 @@ from kvorum._operations import (
     range_of,
 )
 from kvorum._recipes.locks.inspection import contenders_of
+from kvorum._recipes.queues.info import JobState
+from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.keys import Keys
-from kvorum._recipes.queues.repair import JobState, Repair
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes
 from kvorum._undo.changed_keys import ChangedKeys
@@ -67,6 +68,7 @@ __all__ = [
     "Dial",
     "Dialled",
     "Environment",
+    "Inspection",
     "JobState",
     "Keys",
     "LoggedIn",
@@ -74,7 +76,6 @@ __all__ = [
     "Pending",
     "QueryCall",
     "RecipeKey",
-    "Repair",
     "Request",
     "Route",
     "RoutingTable",

@@ -5,6 +5,7 @@
 
 import platform
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import get_args
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.core import (
@@ -21,6 +22,8 @@ from kvorum_proto.cluster_pb2 import ArchiveStatus, GroupStatus, StatusResponse
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.etcd.api import EtcdApi, streaming_of
 from kvorum_server.etcd.errors import EtcdError
+from kvorum_server.gateway.queue_survey import OMISSION_REASONS, Survey
+from kvorum_server.gateway.sdk import JobState
 from kvorum_server.http.instruments import Histogram, Instruments
 from kvorum_server.http.probes import Check
 from kvorum_server.transport.http2.call import CallCounts
@@ -59,12 +62,12 @@ class Metrics(Collector):
             collector(registry=self._registry)
         self._registry.register(self)
 
-    def page(self, accept: str) -> tuple[bytes, str]:
+    def page(self, accept: str, survey: Survey | None = None) -> tuple[bytes, str]:
         """Return the body and media type of the page, in the format that the ``Accept`` header
-        requests.
+        requests. `survey` has the queues that the scraper may see.
         """
         encode, media_type = choose_encoder(accept)
-        return encode(self._registry), media_type
+        return encode(_Scrape(self._registry, survey or Survey())), media_type
 
     def describe(self) -> list[Metric]:
         """Return an empty list. Without this method, the Prometheus registry would call
@@ -87,6 +90,18 @@ class Metrics(Collector):
         yield from _consensus_metrics(self._instruments)
         if self._etcd is not None:
             yield from _etcd_metrics(self._etcd, self._instruments, status)
+
+
+class _Scrape(Collector):
+    """The metrics of the node, and those that depend on the scraper."""
+
+    def __init__(self, registry: CollectorRegistry, survey: Survey) -> None:
+        self._registry = registry
+        self._survey = survey
+
+    def collect(self) -> Iterator[Metric]:
+        yield from self._registry.collect()
+        yield from _queue_metrics(self._survey)
 
 
 def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
@@ -328,6 +343,35 @@ def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:
         for archive in status.archives:
             family.add_metric((archive.location,), float(value(archive)))
         yield family
+
+
+def _queue_metrics(survey: Survey) -> Iterator[Metric]:
+    jobs = GaugeMetricFamily(
+        "kvorum_queue_jobs", "Jobs of a queue, by state.", labels=("queue", "state")
+    )
+    consumers = GaugeMetricFamily(
+        "kvorum_queue_consumers", "Consumers that are waiting for a job.", labels=("queue",)
+    )
+    ages = GaugeMetricFamily(
+        "kvorum_queue_oldest_job_age_seconds",
+        "Time since the oldest waiting, running or due job became available; 0 if there is none.",
+        labels=("queue",),
+    )
+    for queue in survey.queues:
+        # Doubling the backslashes keeps the labels of different names distinct.
+        name = queue.name.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
+        for state in get_args(JobState):
+            jobs.add_metric((name, state), getattr(queue.counts, state))
+        consumers.add_metric((name,), queue.counts.consumers)
+        ages.add_metric((name,), queue.age or 0)
+    omitted = GaugeMetricFamily(
+        "kvorum_queues_omitted",
+        "Queues in the partitions that this node leads that the scrape lacks, by reason.",
+        labels=("reason",),
+    )
+    for reason in OMISSION_REASONS:
+        omitted.add_metric((reason,), survey.omitted[reason])
+    yield from (jobs, consumers, ages, omitted)
 
 
 def _limit_metrics(status: StatusResponse) -> Iterator[Metric]:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import cast
 
 from aiohttp import web
@@ -23,6 +23,7 @@ from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import Connection, TrackedProtocol
 from kvorum_server.transport.open_files import PROBE_PORT_FILES_MAX
 from kvorum_server.transport.rejections import Limit, Rejections
+from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
@@ -97,8 +98,8 @@ class HttpServer:
     :meth:`start` until :meth:`close`.
 
     - `checks` is a callback that returns the readiness checks.
-    - `metrics` is a callback that takes an ``Accept`` header, and returns the metrics page and its
-      media type.
+    - `metrics` is a callback that takes an ``Accept`` header and the scraper, and returns the
+      metrics page and its media type.
     - `pages` lists additional routes for the node's main port.
     - `calls` counts the API calls that are running on those routes.
     - `authorize` is a callback that checks whether a client may access a URL path.
@@ -110,7 +111,7 @@ class HttpServer:
         self,
         *,
         checks: Callable[[], Sequence[Check]],
-        metrics: Callable[[str], tuple[bytes, str]],
+        metrics: Callable[[str, RemoteCaller], Awaitable[tuple[bytes, str]]],
         pages: Sequence[web.RouteDef] = (),
         calls: ApiCalls | None = None,
         key_bytes_max: int = 0,
@@ -275,7 +276,8 @@ class HttpServer:
         return _probe_response("readyz", self._checks(), request)
 
     async def _measure(self, request: web.Request) -> web.Response:
-        body, media_type = self._metrics(request.headers.get("Accept", ""))
+        accept = request.headers.get("Accept", "")
+        body, media_type = await self._metrics(accept, caller_of(request))
         return web.Response(body=body, headers={"Content-Type": media_type})
 
 

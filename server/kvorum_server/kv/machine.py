@@ -327,6 +327,12 @@ class KvMachine:
 
     # --- Apply ---
 
+    def first_key(self, start: bytes, end: bytes) -> bytes:
+        """Return the first key in [`start`, `end`), or b"" if there is none."""
+        for key, _ in self._versions.scan(start, end, values=False):
+            return key
+        return b""
+
     def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
         return self._prefetcher.start(requests)
 

@@ -41,6 +41,7 @@ from kvorum_server.discovery.search import RETRY_SECONDS, find_cluster, search
 from kvorum_server.etcd.api import EtcdApi
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.origin import parse_origin
+from kvorum_server.gateway.queue_survey import survey_queues
 from kvorum_server.http.activity import ActivityLog
 from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.dashboard import Dashboard
@@ -85,6 +86,7 @@ from kvorum_server.transport.framed_calls import Handler
 from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.node_tls import NodeDialler, open_tls
 from kvorum_server.transport.open_files import FileBudget
+from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from kvorum_server.types import NodeId
 
@@ -376,9 +378,13 @@ class Node:
         )
         rest = RestApi(self.gateway, calls=calls, guard=guard, logins=logins, hosts=self._hosts)
         metrics = Metrics(self._instruments, lambda: node_status(self), checks, self.etcd)
+
+        async def metrics_page(accept: str, caller: RemoteCaller) -> tuple[bytes, str]:
+            return metrics.page(accept, await survey_queues(self.core, self.gateway, guard, caller))
+
         return HttpServer(
             checks=checks,
-            metrics=metrics.page,
+            metrics=metrics_page,
             pages=[*dashboard.routes(), *etcd.routes(), *rest.routes()],
             calls=calls,
             key_bytes_max=self.config.key_bytes_max,

@@ -173,6 +173,13 @@ class CallGuard:
         permissions = self._access.known_permissions(identity)
         return permissions is not None and permissions.is_administrator
 
+    def may_read(self, identity: Identity | None, key: bytes) -> bool:
+        """Return whether `identity` may read `key`, as far as this node knows."""
+        if not self._access.is_enforced:
+            return True
+        permissions = self._access.known_permissions(identity)
+        return permissions is not None and permissions.may_read(key)
+
     def token(self, identity: Identity | None) -> str:
         """Return a token for requests on behalf of `identity`, or "" if none can be issued."""
         if identity is None or not self._access.can_issue:

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import os
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -324,11 +326,18 @@ async def test_dashboard_shows_recipes_leases_and_charts(tmp_path: Path) -> None
         await kv.queue("mail").put_many(["one", "two"])
         async with kv.queue("mail").take():
             await page.goto("#/queues")
-            await expect(results).to_contain_text("2 jobs, 1 running")
+            await expect(results).to_contain_text("2 jobs: 1 waiting, 1 running")
+            await expect(results).to_contain_text(re.compile(r"running for \d+ s"))
+            await expect(results).to_contain_text(f"process {os.getpid()}")
+            await expect(results.locator(".active, .failed")).to_have_count(0)
+        await kv.queue("mail").put("three", delay=3600)
         with pytest.raises(KeyError):
             async with kv.queue("mail", deliveries_max=1).take():
                 raise KeyError("<b>")
-        await expect(results).to_contain_text("1 failed job")
+        await expect(results).to_contain_text("2 jobs: 1 delayed, 1 failed")
+        await expect(results.locator(".failed")).to_have_text("failed")
+        await expect(results).to_contain_text(re.compile(r"delayed until \d{4}-"))
+        await expect(results).to_contain_text(re.compile(r":\d\d on .*, process \d+"))
         await expect(results).to_contain_text("KeyError: '<b>'")
         lease = await kv.grant_lease(600, lease=(1 << 53) + 1)
         await kv.put("leased", "", lease=lease)

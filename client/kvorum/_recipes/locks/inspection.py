@@ -11,10 +11,10 @@ from kvorum._errors import InvalidRequest, LeaseNotFound, PermissionDenied
 from kvorum._kv.lease_keeper import wait_for_key_deletion
 from kvorum._operations import RecipeKey
 from kvorum._recipes.client import RecipeClient
+from kvorum._recipes.recipe import untagged
 from kvorum._types import Bytes, Duration, Item
 from kvorum_proto.command_pb2 import CommandBatch, Query, TimeResult
 from kvorum_proto.levels import BREAK_AUDIT_LEVEL, TIMELINE_LEVEL
-from kvorum_proto.wire.tokens import tag_of
 
 KINDS = ("election", "lock", "read_write_lock", "semaphore")
 AGE_PRECISION_US = 500_000
@@ -64,8 +64,7 @@ def contenders_of(items: Iterable[Item]) -> dict[bytes, LockInfo]:
             queues[parts["kind"], parts["name"]].append((int(parts["token"], 16), mode, item))
     found = {}
     for (kind, tagged), queue in sorted(queues.items()):
-        # Remove the braces that `recipe_prefix` puts around a name without a hash tag.
-        name = tagged[1:-1] if tag_of(tagged) == tagged[1:-1] else tagged
+        name = untagged(tagged)
         only_readers = True
         for index, (token, mode, item) in enumerate(sorted(queue, key=itemgetter(0))):
             if mode != "read":

@@ -10,14 +10,21 @@ transactions, and a client that dies during a commit does not stop the other con
 """
 
 from asyncio import CancelledError, Future
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-from kvorum._core.results import RANGE, TXN
-from kvorum._errors import DeadlineExceeded, LimitExceeded, Locked, Unavailable, UnknownOutcome
+from kvorum._core.results import RANGE, TXN, Decoder
+from kvorum._errors import (
+    DeadlineExceeded,
+    DiskFull,
+    LimitExceeded,
+    Locked,
+    Unavailable,
+    UnknownOutcome,
+)
 from kvorum._kv.jobs import Completion
 from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
@@ -30,6 +37,8 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
 
+T = TypeVar("T")
+
 KEYS_READ = 32
 """The initial limit on the number of keys that a consumer reads when it searches the queue for a
 free job. If a search reaches the limit without finding a job, the `Queue` object raises its own
@@ -39,6 +48,8 @@ CANDIDATES = 4
 """The number of free jobs that a direct claim tries, because concurrent consumers compete."""
 
 _RANGE_UNLESS_LOCKED = replace(RANGE, waits_for_locks=False)
+_TXN_UNLESS_FULL = replace(TXN, waits_for_space=False)
+_Decoder = Decoder[wire.TxnResult]
 
 
 class Taken(NamedTuple):
@@ -98,23 +109,25 @@ class Claims:
         if waiting or not jobs:
             return None
         # A consumer that registers from now on is behind this one, so the claim ignores it.
-        batch = CommandBatch()
         lease = client.leases.new_id()
         may_chain = client.caller.dispatcher.directory.level >= CLAIM_CHAIN_LEVEL
         candidates = jobs[:CANDIDATES] if may_chain else jobs[:1]
-        txn = None
-        for job in candidates:
-            # Each claim is the failure branch of the previous one, so at most one succeeds.
-            txn = batch.submissions.add().txn if txn is None else txn.failure.add().txn
-            self._start_claim(txn, job)
-            txn.success.add(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=self._ttl_ms))
-            txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
         undo = partial(self._withdraw, candidates, lease)
+
+        def send(worker: bytes, decoder: _Decoder) -> Awaitable[tuple[Contender, list[Result]]]:
+            batch = CommandBatch()
+            txn = None
+            for job in candidates:
+                # Each claim is the failure branch of the previous one, so at most one succeeds.
+                txn = batch.submissions.add().txn if txn is None else txn.failure.add().txn
+                self._start_claim(txn, job)
+                txn.success.add(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=self._ttl_ms))
+                txn.success.add(put=wire.Put(key=keys.held + job, value=worker, lease=lease))
+            return send_grant(client.leases, keys.held, batch, lease, self._ttl_ms, undo, decoder)
+
         timer.pause()
         try:
-            holder, results = await send_grant(
-                client.leases, keys.held, batch, lease, self._ttl_ms, undo
-            )
+            holder, results = await self._send_with_name(send)
         except (NotEmpty, LimitExceeded):
             # Other consumers were faster, or the nested claims exceed the cluster's limits on the
             # size of a txn. A registered consumer sends one claim at a time.
@@ -206,22 +219,35 @@ class Claims:
         """
         keys = self._keys
         lease = contender.kept_lease.lease
-        batch = CommandBatch()
-        txn = batch.submissions.add().txn
-        self._start_claim(txn, job)
-        txn.compares.add(key=contender.key, lease=lease)
-        # Other consumers receive these changes as separate watch events, in this order. If the
-        # delete came first, the next consumer would try to claim the same job.
-        txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
-        txn.success.add().delete.key = contender.key
+
+        def send(worker: bytes, decoder: _Decoder) -> Awaitable[wire.TxnResult]:
+            batch = CommandBatch()
+            txn = batch.submissions.add().txn
+            self._start_claim(txn, job)
+            txn.compares.add(key=contender.key, lease=lease)
+            # Other consumers receive these changes as separate watch events, in this order. If the
+            # delete came first, the next consumer would try to claim the same job.
+            txn.success.add(put=wire.Put(key=keys.held + job, value=worker, lease=lease))
+            txn.success.add().delete.key = contender.key
+            return self._client.caller.command_on(keys.job, batch, decoder, None)
+
         try:
-            result = await self._client.caller.command_on(keys.job, batch, TXN, None)
+            result = await self._send_with_name(send)
         except (CancelledError, UnknownOutcome):
             self._withdraw([job], lease)
             raise
         if not result.succeeded:
             return None
         return self._taken(contender, result.revision, result.results)
+
+    async def _send_with_name(self, send: Callable[[bytes, _Decoder], Awaitable[T]]) -> T:
+        """Call `send` with the value of the claim's key, which names this worker if possible."""
+        worker = self._client.caller.environment.process().encode(errors="backslashreplace")
+        try:
+            return await send(worker, _TXN_UNLESS_FULL)
+        except DiskFull:
+            # Over its storage quota, a node accepts a claim only if the key has no value.
+            return await send(b"", TXN)
 
     def _withdraw(self, jobs: Sequence[bytes], lease: int) -> None:
         """Undo in the background the claim that `lease` may have on one of `jobs`.

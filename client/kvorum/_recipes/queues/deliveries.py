@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from traceback import format_exception_only
 
 from kvorum._core.results import TXN
 from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, UnknownOutcome
@@ -20,6 +19,7 @@ from kvorum._io.tracing import traced
 from kvorum._operations import Delete, Increment, Operation, as_timeout, write_operation
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.queues.claims import Claims, Taken
+from kvorum._recipes.queues.failure import encode_failure, text_of
 from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.queues.schedule import leader_time_ms
 from kvorum._recipes.queues.timer import TakeTimer
@@ -32,10 +32,9 @@ PAUSE_MS_MAX = 600_000
 """The pause between deliveries doubles up to this value, unless `retry_delay` is longer."""
 JITTER_SHARE = 0.25
 """The largest random addition to a pause, as a fraction of that pause."""
-ERROR_BYTES_MAX = 1000
 WARNING_DELIVERIES = 5
 """The delivery at which a queue without retry options logs a warning."""
-UNFINISHED = b"the job has used its deliveries; its last consumer may have crashed"
+UNFINISHED = "the job has used its deliveries; its last consumer may have crashed"
 UNCOUNTED_MAX = 3
 """The number of interruptions of a job that do not count as failures. Without a limit, a job that
 always exceeds its worker's time limit would be delivered indefinitely.
@@ -120,7 +119,10 @@ class Deliveries:
         """Mark a job as failed, because this claim exceeds `deliveries_max`."""
         uncount = Increment(self.keys.deliveries + taken.job, -1)
         try:
-            await self._end(taken, [*self.keys.fail(taken.job, UNFINISHED), uncount])
+            now_ms = await leader_time_ms(self.client.caller, self.keys, None)
+            # The job has failed in another worker, whose name was deleted with its claim.
+            failure = encode_failure(UNFINISHED, None, now_ms)
+            await self._end(taken, [*self.keys.fail(taken.job, failure), uncount])
         except (DeadlineExceeded, UnknownOutcome):
             pass  # the next claim tries again, and reports an outage as `Unavailable`
         finally:
@@ -155,14 +157,17 @@ class Deliveries:
     async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
         """Return the changes to a job after `error`; none if the job just becomes free."""
         policy = self._policy
-        if 0 < policy.deliveries_max <= taken.deliveries:
-            return self.keys.fail(taken.job, _text_of(error))
-        if not policy.delay_ms:
+        is_last = 0 < policy.deliveries_max <= taken.deliveries
+        if not (is_last or policy.delay_ms):
             return []
-        jitter = 1 + JITTER_SHARE * self.client.caller.environment.randomness.random()
-        pause_ms = round(policy.pause_ms(taken.deliveries) * jitter)
+        environment = self.client.caller.environment
         now_ms = await leader_time_ms(self.client.caller, self.keys, None)
-        return self.keys.delay(taken.job, now_ms + pause_ms, _text_of(error))
+        failure = encode_failure(text_of(error), environment.process(), now_ms)
+        if is_last:
+            return self.keys.fail(taken.job, failure)
+        jitter = 1 + JITTER_SHARE * environment.randomness.random()
+        pause_ms = round(policy.pause_ms(taken.deliveries) * jitter)
+        return self.keys.delay(taken.job, now_ms + pause_ms, failure)
 
     def _uncount(self, job: bytes, lease: int, deliveries: int) -> asyncio.Future[TxnResult] | None:
         """Call `Claims.uncount` for an interrupted delivery, with the limit `UNCOUNTED_MAX`."""
@@ -215,10 +220,3 @@ def _is_cancellation(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_cancellation, error.exceptions))
     return isinstance(error, (asyncio.CancelledError, KeyboardInterrupt))
-
-
-def _text_of(error: BaseException) -> bytes:
-    while isinstance(error, BaseExceptionGroup):  # a `TaskGroup` hides the cause
-        error = error.exceptions[0]
-    text = "".join(format_exception_only(error)).strip()
-    return text.encode(errors="backslashreplace")[:ERROR_BYTES_MAX]

@@ -1,10 +1,11 @@
 """One delivery of a job, as a context manager."""
 
 import asyncio
+import json
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
-from kvorum._blocking import BlockingContext, BlockingEvent, attribute
+from kvorum._blocking import BlockingContext, BlockingEvent, attribute, direct
 from kvorum._errors import InvalidRequest, LeaseLost
 from kvorum._io.caller import Caller
 from kvorum._io.tracing import traced
@@ -14,6 +15,7 @@ from kvorum._kv.jobs import Completion
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._recipes.queues.claims import Taken
 from kvorum._recipes.queues.deliveries import Deliveries
+from kvorum._recipes.queues.info import decode_job
 from kvorum._recipes.stop import Stop
 from kvorum._types import Duration
 
@@ -98,6 +100,29 @@ class Job:
         return self._require_taken().value
 
     @property
+    def text(self) -> str:
+        """The value as UTF-8 text. Raises `DecodeError` if it is not valid UTF-8."""
+        return decode_job(self.id, self.value, bytes.decode)
+
+    def json(self) -> Any:
+        """Parse the value as JSON.
+
+        Returns:
+            The parsed value.
+
+        Raises:
+            DecodeError: The value is not valid JSON.
+
+        Example::
+
+            refunds = kv.queue("refunds")
+            await refunds.put('{"order": 7}')
+            async with refunds.take() as job:
+                assert job.json() == {"order": 7}
+        """
+        return decode_job(self.id, self.value, json.loads)
+
+    @property
     def deliveries(self) -> int:
         """The number of this job's deliveries that count toward `deliveries_max`, including this
         one. With `retry_delay` or `deliveries_max`, the first three deliveries that end because the
@@ -176,6 +201,8 @@ class BlockingJob(BlockingContext[Job]):
     token = attribute(Job.token)
     fence = attribute(Job.fence)
     value = attribute(Job.value)
+    text = attribute(Job.text)
+    json = direct(Job.json)
     deliveries = attribute(Job.deliveries)
     remaining = attribute(Job.remaining)
     lost = attribute(Job.lost, BlockingEvent)

@@ -2,11 +2,11 @@
 
 Key                   Meaning
 line/consumer/<id>    A consumer is waiting for a job.
-line/held/<job>       A consumer is working on the job. This key is its claim.
+line/held/<job>       A consumer is working on the job. This key is its claim, and names it.
 line/job/<job>        The job is waiting or running.
-line_delayed/<job>    The job is delayed. Stores its due time and its last error.
+line_delayed/<job>    The job is delayed. Stores its due time and its last failure.
 later/<due>/<job>     Orders the delayed jobs by their due time.
-failed/<job>          The job has reached `deliveries_max`. Stores its last error.
+failed/<job>          The job has reached `deliveries_max`. Stores its last failure.
 payload/<job>         Stores the job's value.
 deliveries/<job>      Stores the job's delivery count.
 
@@ -69,11 +69,11 @@ class Keys:
     def later_key(self, job: bytes, due: bytes) -> RecipeKey:
         return self.later + due + b"/" + job
 
-    def delay(self, job: bytes, due_ms: int, error: bytes) -> list[Operation]:
+    def delay(self, job: bytes, due_ms: int, failure: bytes) -> list[Operation]:
         due = digits_of(due_ms)
         return [
             Delete(self.job + job),
-            Put(self.delayed + job, due + error),
+            Put(self.delayed + job, due + failure),
             Put(self.later_key(job, due), b""),
         ]
 
@@ -84,8 +84,8 @@ class Keys:
             Put(self.job + job, b""),
         ]
 
-    def fail(self, job: bytes, error: bytes) -> list[Operation]:
-        return [Delete(self.job + job), Put(self.failed + job, error)]
+    def fail(self, job: bytes, failure: bytes) -> list[Operation]:
+        return [Delete(self.job + job), Put(self.failed + job, failure)]
 
     def revive(self, job: bytes) -> list[Operation]:
         return [Delete(self.failed + job), Delete(self.deliveries + job), Put(self.job + job, b"")]

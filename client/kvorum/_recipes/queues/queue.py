@@ -11,12 +11,14 @@ from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Pending
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_if_string
-from kvorum._operations import as_bytes, as_delay_ms, as_int64, as_seconds, as_ttl_ms
+from kvorum._operations import as_delay_ms, as_int64, as_payload, as_seconds, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.queues.deliveries import Deliveries, RetryPolicy, check_level
+from kvorum._recipes.queues.info import JobInfo, JobState, QueueCounts, check_state
+from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.job import BlockingJob, Job
 from kvorum._recipes.queues.keys import Keys, digits_of
-from kvorum._recipes.queues.repair import JobInfo, JobState, QueueCounts, Repair, check_state
+from kvorum._recipes.queues.repair import Repair
 from kvorum._recipes.queues.schedule import leader_time_ms
 from kvorum._recipes.stop import Stop, check_stop
 from kvorum._types import Bytes, Duration
@@ -91,7 +93,7 @@ class Queue:
             async with reports.take() as job:
                 assert job.id == job_id
         """
-        content = as_bytes(value, "value")
+        content = as_payload(value)
         caller = self._client.caller
         due_ms = await self._due_ms(delay, timeout)
         table, timeout = await caller.connect("put", timeout)
@@ -107,9 +109,9 @@ class Queue:
         """Append many jobs concurrently, each in a separate write.
 
         The jobs keep the order of `values` unless the client has to retry a write, for example
-        because the leader fails or is overloaded. If the order is essential, call `put` for one job
-        at a time. After any error from the cluster, such as `Busy` or `DiskFull`, some of the jobs
-        may have been added.
+        because a backup starts, or the leader changes or is overloaded. If the order is essential,
+        call `put` for one job at a time. After any error from the cluster, such as `Busy` or
+        `DiskFull`, some of the jobs may have been added.
 
         Args:
             values: The payloads.
@@ -129,7 +131,7 @@ class Queue:
         """
         caller = self._client.caller
         warn_if_string(values, "values")
-        contents = [as_bytes(value, "value") for value in values]
+        contents = [as_payload(value) for value in values]
         due_ms = await self._due_ms(delay, timeout)
         table, timeout = await caller.connect("put", timeout)
         route = caller.route(table, self._keys.job)
@@ -220,7 +222,7 @@ class Queue:
             await reminders.put("call ada", delay=3600)
             assert (await reminders.counts()).delayed == 1
         """
-        return await Repair(self._client, self._keys, timeout, max_staleness).counts()
+        return await Inspection(self._client, self._keys, timeout, max_staleness).counts()
 
     def jobs(
         self,
@@ -251,7 +253,31 @@ class Queue:
         check_state(state)
         if limit < 0:
             raise InvalidRequest(f"limit must be at least 0, not {limit}; 0 means no limit")
-        return Paged(Repair(self._client, self._keys, timeout, max_staleness).pages(state, limit))
+        inspection = Inspection(self._client, self._keys, timeout, max_staleness)
+        return Paged(inspection.pages(state, limit))
+
+    async def job(
+        self, job_id: int, *, max_staleness: Duration | None = None, timeout: Duration | None = None
+    ) -> JobInfo | None:
+        """Read one job without taking it. The cost does not depend on the size of the queue.
+
+        Args:
+            job_id: The id that `put` returned.
+            max_staleness: Let any replica respond, as in `AsyncClient.get`.
+            timeout: The deadline of each request in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The job, or None if it has been finished or removed, or has never existed.
+
+        Example::
+
+            uploads = kv.queue("uploads")
+            job_id = await uploads.put("cat.png")
+            assert (await uploads.job(job_id)).state == "waiting"
+        """
+        inspection = Inspection(self._client, self._keys, timeout, max_staleness)
+        found = await inspection.describe([_digits_of_id(job_id)])
+        return found[0] if found else None
 
     async def remove(self, job_id: int, *, timeout: Duration | None = None) -> bool:
         """Delete a job in any state.
@@ -360,6 +386,7 @@ class BlockingQueue(Blocking[Queue]):
     size = blocking(Queue.size)
     counts = blocking(Queue.counts)
     jobs = iterating(Queue.jobs)
+    job = blocking(Queue.job)
     remove = blocking(Queue.remove)
     retry = blocking(Queue.retry)
     clear = blocking(Queue.clear)

@@ -3,7 +3,7 @@
 import { request } from "./api.js";
 import { escape, nameElement, preview, toBase64Url, unescape } from "./bytes.js";
 import { element, note, table } from "./dom.js";
-import { counted, integer } from "./format.js";
+import { counted, duration, integer } from "./format.js";
 import { link, pager } from "./links.js";
 import { openView, searchForm } from "./view.js";
 
@@ -13,28 +13,49 @@ const KINDS = {
 
 const valueCell = (entry) => element("div", { class: "clamp" }, ...preview(entry));
 
+const withLease = (text, lease) => (lease ? [text, note(" · "), link("leases", { lease }, "lease")] : [text]);
+
 function stateCell({ state, mode, lease }) {
-  const isIdle = state.endsWith("waiting") || state === "delayed" || state === "failed";
-  const text = element("span", { class: isIdle ? "" : "active" }, mode ? `${state} (${mode})` : state);
-  return lease ? [text, note(" · "), link("leases", { lease }, "lease")] : text;
+  const text = element("span", { class: state.endsWith("waiting") ? "" : "active" }, mode ? `${state} (${mode})` : state);
+  return withLease(text, lease);
+}
+
+const age = (one) => `${one.is_older ? "over " : ""}${duration(one.age)}`;
+
+const localTime = (seconds) => new Date(seconds * 1000).toLocaleString("sv"); // as 2027-01-31 12:00:00
+
+// A running job is not marked as healthy, because only its age can show that it hangs.
+function jobStateCell(job) {
+  const state = element("span", { class: job.state === "failed" ? "failed" : "" }, job.state);
+  if (job.due !== null) return [state, ` until ${localTime(job.due)}`];
+  const text = job.age === null ? state : element("span", {}, state, ` for ${age(job)}`);
+  const worker = job.state === "running" && job.worker ? [element("div", { class: "clamp" }, note(job.worker))] : [];
+  return [...withLease(text, job.lease), ...worker];
+}
+
+function errorCell({ error, failed_at: time, worker }) {
+  if (error === null) return "";
+  const origin = time === null ? [] : [note(localTime(time) + (worker ? ` on ${worker}` : ""))];
+  return [element("div", { class: "clamp" }, error), ...origin];
 }
 
 function jobTable(jobs) {
   const columns = [">job", "state", "value", ">deliveries"];
-  const rows = jobs.map((job) => [String(job.token), stateCell(job), valueCell(job), integer(job.deliveries)]);
+  const rows = jobs.map((job) => [String(job.token), jobStateCell(job), valueCell(job), integer(job.deliveries)]);
   if (jobs.some((job) => job.error)) {
     columns.push("last error");
-    jobs.forEach((job, index) => rows[index].push(element("div", { class: "clamp" }, job.error ?? "")));
+    jobs.forEach((job, index) => rows[index].push(errorCell(job)));
   }
   return table(columns, rows);
 }
 
 function queueSummary(queue) {
-  const parts = [counted(queue.count, "job"), `${integer(queue.running)} running`];
-  if (queue.delayed) parts.push(`${integer(queue.delayed)} delayed`);
+  const states = ["waiting", "running", "delayed", "failed"].filter((state) => queue[state]);
+  const jobs = counted(queue.count + queue.failed, "job");
+  const parts = [states.length ? `${jobs}: ${states.map((state) => `${integer(queue[state])} ${state}`).join(", ")}` : jobs];
+  if (queue.age !== null) parts.push(`oldest available for ${age(queue)}`);
   parts.push(counted(queue.consumers, "waiting consumer"));
-  if (queue.failed) parts.push(counted(queue.failed, "failed job"));
-  return parts.join(", ");
+  return parts.join(" · ");
 }
 
 function card(one) {

@@ -8,7 +8,8 @@ import pytest
 from kvorum import (
     LeaseLost,
 )
-from kvorum._recipes.queues.repair import CHANGED_PAGE_JOBS, LISTED_PAGE_JOBS
+from kvorum._recipes.queues.inspection import LISTED_PAGE_JOBS
+from kvorum._recipes.queues.repair import CHANGED_PAGE_JOBS
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import fail, hang, states
 

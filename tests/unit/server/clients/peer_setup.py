@@ -1,5 +1,6 @@
 """A node's peer streams on real sockets, with a list of events as their receiver."""
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 
 from aiohttp import web
@@ -87,7 +88,7 @@ class Node:
         )
         self.http = HttpServer(
             checks=lambda: (),
-            metrics=lambda _: (b"", ""),
+            metrics=lambda *_: asyncio.sleep(0, (b"", "")),
             pages=self.pages,
             log=self.log,
             authorize=open_guard().authorize,

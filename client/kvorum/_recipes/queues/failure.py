@@ -1,0 +1,58 @@
+"""The record of a job's last failure, which a delayed or failed job stores (see `queues.keys`).
+
+The record is the text of the error, and a last line with the time and the worker. That line is
+readable text, because release 0.6 shows the whole record as the error. A separate key would be left
+behind when that release removes the job.
+"""
+
+import re
+from datetime import UTC, datetime
+from traceback import format_exception_only
+from typing import NamedTuple
+
+RECORD_BYTES_MAX = 1000
+"""Over its storage quota, a node accepts only small values in the txns that move a job."""
+
+_RECORD = re.compile(r"(.*)\n\(failed at (\d{4}-[-\dT:.]+\+00:00)(?: on (.+))?\)", re.DOTALL)
+
+
+class Failure(NamedTuple):
+    error: str | None = None
+    worker: str | None = None
+    failed_at: float | None = None
+    """In Unix seconds."""
+
+
+def encode_failure(error: str, worker: str | None, now_ms: int) -> bytes:
+    """Return the record of a failure. Truncate `error` if the record would be too large.
+
+    >>> encode_failure("OSError: down", "web-1", 1500)
+    b'OSError: down\\n(failed at 1970-01-01T00:00:01.500+00:00 on web-1)'
+    """
+    time = datetime.fromtimestamp(now_ms / 1000, UTC).isoformat(timespec="milliseconds")
+    place = f" on {worker}" if worker else ""
+    last_line = f"\n(failed at {time}{place})".encode(errors="backslashreplace")
+    return error.encode(errors="backslashreplace")[: RECORD_BYTES_MAX - len(last_line)] + last_line
+
+
+def decode_failure(record: bytes) -> Failure:
+    """Parse `record`, which is empty if the job has not failed.
+
+    >>> decode_failure(encode_failure("OSError: down", "web-1", 1500))
+    Failure(error='OSError: down', worker='web-1', failed_at=1.5)
+    >>> decode_failure(b"OSError: stored by release 0.6")
+    Failure(error='OSError: stored by release 0.6', worker=None, failed_at=None)
+    """
+    text = record.decode(errors="replace")
+    if parts := _RECORD.fullmatch(text):
+        try:
+            return Failure(parts[1], parts[3], datetime.fromisoformat(parts[2]).timestamp())
+        except ValueError:  # the line belongs to an error that release 0.6 has stored
+            pass
+    return Failure(text or None)
+
+
+def text_of(error: BaseException) -> str:
+    while isinstance(error, BaseExceptionGroup):  # a `TaskGroup` hides the cause
+        error = error.exceptions[0]
+    return "".join(format_exception_only(error)).strip()

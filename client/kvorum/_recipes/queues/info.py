@@ -1,0 +1,121 @@
+"""The results of inspecting queues and their jobs."""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Literal, TypeAlias, TypeVar, get_args
+
+from kvorum._errors import InvalidRequest
+from kvorum._types.keys import decode_value
+
+T = TypeVar("T")
+
+JobState: TypeAlias = Literal["waiting", "running", "delayed", "failed"]
+
+
+def check_state(state: JobState | None) -> None:
+    if state is not None and state not in get_args(JobState):
+        raise InvalidRequest(
+            f"state is {state!r}; it must be 'waiting', 'running', 'delayed', 'failed' or None"
+        )
+
+
+def decode_job(job_id: int, value: bytes, decode: Callable[[bytes], T]) -> T:
+    return decode_value(b"", value, decode, subject=f"job {job_id}")
+
+
+@dataclass(frozen=True, slots=True)
+class JobInfo:
+    """A job that is in a queue.
+
+    Returned by `Queue.jobs` and `Queue.job`; users do not construct it.
+
+    Attributes:
+        id: The id that `Queue.put` returned.
+        state: "waiting", "running", "delayed" or "failed".
+        value: The job's payload.
+        deliveries: The number of deliveries so far that count toward `deliveries_max`.
+        error: The last error of a delayed or failed job, or None.
+        due: When a delayed job is due, in Unix seconds, or None.
+        lease: The id of the lease with which a consumer holds a running job, or 0.
+        worker: The host and process that hold a running job, or in which `error` was raised. None
+            if that is unknown.
+        failed_at: When `error` was recorded, in Unix seconds, or None.
+        age: The seconds since a running job was taken, or None.
+        is_older: Whether `age` is only a lower bound, because the history has been compacted.
+    """
+
+    id: int
+    state: JobState
+    value: bytes
+    deliveries: int
+    error: str | None
+    due: float | None
+    lease: int
+    worker: str | None = None
+    failed_at: float | None = None
+    age: float | None = None
+    is_older: bool = False
+
+    @property
+    def text(self) -> str:
+        """The value as UTF-8 text. Raises `DecodeError` if it is not valid UTF-8."""
+        return decode_job(self.id, self.value, bytes.decode)
+
+    def json(self) -> Any:
+        """Parse the value as JSON.
+
+        Returns:
+            The parsed value.
+
+        Raises:
+            DecodeError: The value is not valid JSON.
+
+        Example::
+
+            resizes = kv.queue("resizes")
+            job = await resizes.job(await resizes.put('{"width": 80}'))
+            assert job.json() == {"width": 80}
+        """
+        return decode_job(self.id, self.value, json.loads)
+
+
+@dataclass(frozen=True, slots=True)
+class QueueCounts:
+    """The number of a queue's jobs in each state.
+
+    Returned by `Queue.counts`; users do not construct it.
+
+    Attributes:
+        waiting: The jobs that a consumer can take now.
+        running: The jobs that consumers hold.
+        delayed: The jobs that are not due yet, and due jobs for which no consumer has checked yet.
+        failed: The jobs that are no longer delivered, because they have reached `deliveries_max`.
+        consumers: The consumers that are waiting for a job.
+    """
+
+    waiting: int
+    running: int
+    delayed: int
+    failed: int
+    consumers: int
+
+
+@dataclass(frozen=True, slots=True)
+class QueueInfo:
+    """A queue that has jobs or waiting consumers.
+
+    Returned by `AsyncClient.queues`; users do not construct it.
+
+    Attributes:
+        name: The name, without the client's namespace.
+        counts: The number of jobs in each state.
+        age: The seconds since the oldest waiting, running or due job became available. None if
+            there is no such job, or if its age is unknown, as it is below feature level 6.
+        is_older: Whether `age` is only a lower bound, because the history has been compacted.
+    """
+
+    name: bytes
+    counts: QueueCounts
+    age: float | None
+    is_older: bool

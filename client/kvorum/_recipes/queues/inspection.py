@@ -1,0 +1,230 @@
+"""Count and list the jobs of a queue, and find their ages.
+
+These reads do not wait for transactions. Otherwise a consumer that dies during its commit would
+block them, and a waiting read would in turn delay the commits of the other consumers.
+
+Ages come from the history, which has the time of each revision on the leader's clock. They
+therefore cost no write, and are known for the jobs of older releases too.
+"""
+
+from collections.abc import AsyncIterator, Iterable, Sequence
+from dataclasses import dataclass, replace
+from operator import attrgetter
+from typing import NamedTuple, TypeVar
+
+from kvorum._core.results import HISTORY, RANGE, TIME, Decoder
+from kvorum._io.caller import Pending
+from kvorum._kv.reading import allow_staleness
+from kvorum._operations import prefix_end
+from kvorum._recipes.client import RecipeClient
+from kvorum._recipes.queues.failure import decode_failure
+from kvorum._recipes.queues.info import JobInfo, JobState, QueueCounts, QueueInfo
+from kvorum._recipes.queues.keys import DIGITS, Keys, digits_of
+from kvorum._types import Duration, Item, ScanResult
+from kvorum_proto.command_pb2 import HistoryQuery, Query, Range, TimeQuery, TimeResult
+from kvorum_proto.levels import TIMELINE_LEVEL
+
+T = TypeVar("T")
+
+LISTED_PAGE_JOBS = 32
+"""A listing reads small pages, because it includes the payloads, by default up to 1.5 MiB each."""
+OLDEST_CANDIDATES = 32
+"""The number of jobs at the front of the line among which the oldest is sought. The first job need
+not be the oldest, because a retried job enters the line again at its former position.
+"""
+
+
+class Age(NamedTuple):
+    seconds: float | None = None
+    is_older: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Inspection:
+    """The reads of one call on a queue, with the call's options."""
+
+    client: RecipeClient
+    keys: Keys
+    timeout: Duration | None
+    max_staleness: Duration | None = None
+
+    async def counts(self) -> QueueCounts:
+        keys = self.keys
+        pages = await self._read(
+            Range(key=prefix, range_end=prefix_end(prefix), count_only=True)
+            for prefix in (keys.job, keys.held, keys.delayed, keys.failed, keys.consumer)
+        )
+        in_line, running, delayed, failed, consumers = (page.count for page in pages)
+        # The counts are separate reads, so `running` may exceed `in_line`.
+        return QueueCounts(max(0, in_line - running), running, delayed, failed, consumers)
+
+    async def summary(self, name: bytes) -> QueueInfo:
+        counts = await self.counts()
+        has_jobs = counts.waiting or counts.running or counts.delayed
+        return QueueInfo(name, counts, *(await self._oldest() if has_jobs else Age()))
+
+    async def _oldest(self) -> Age:
+        """Return the time since the oldest waiting, running or due job became available."""
+        keys = self.keys
+        line, later = await self._read(
+            Range(key=prefix, range_end=prefix_end(prefix), limit=limit, keys_only=True)
+            for prefix, limit in ((keys.job, OLDEST_CANDIDATES), (keys.later, 1))
+        )
+        clock = await self._clock()
+        if clock is None:
+            return Age()
+        ages = []
+        if line.items:
+            ages += await self._ages([min(line.items, key=attrgetter("mod_revision"))], clock)
+        if later.items:  # a due job stays delayed for as long as the queue has no consumer
+            due_ms = int(later.items[0].key.removeprefix(keys.later)[:DIGITS], 16)
+            if (overdue := clock.now_us / 1e6 - due_ms / 1000) >= 0:
+                ages.append(Age(overdue))
+        return max(ages, key=lambda age: age.seconds or 0, default=Age())
+
+    async def _clock(self) -> TimeResult | None:
+        """Return the current time and the start of the history, or None if nodes keep no times."""
+        if self.client.caller.dispatcher.directory.level < TIMELINE_LEVEL:
+            return None
+        # A time before the history returns the history's bounds.
+        (clock,) = await self._query([Query(time=TimeQuery(key=self.keys.job, time_us=1))], TIME)
+        return clock
+
+    async def _ages(self, items: Sequence[Item], clock: TimeResult) -> list[Age]:
+        """Return the time since each of `items` was written."""
+        queries = [
+            HistoryQuery(
+                key=item.key,
+                after_revision=item.mod_revision - 1,
+                until_revision=item.mod_revision,
+                keys_only=True,
+                limit=1,
+            )
+            for item in items
+        ]
+        pages = await self._query([Query(history=query) for query in queries], HISTORY)
+        ages = []
+        for item, page in zip(items, pages, strict=True):
+            is_compacted = item.mod_revision <= page.compacted_revision
+            written_us = page.changes[0].time_us if page.changes else 0
+            if since_us := clock.oldest_us if is_compacted else written_us:
+                ages.append(Age(max(0, clock.now_us - since_us) / 1e6, is_compacted))
+            else:
+                ages.append(Age())
+        return ages
+
+    async def _read(self, ranges: Iterable[Range]) -> list[ScanResult]:
+        """Return the first page of each of `ranges`."""
+        queries = [Query(range=read) for read in ranges]
+        for query in queries:
+            query.range.ignores_locks = True
+        return await self._query(queries, RANGE)
+
+    async def _query(self, queries: list[Query], decoder: Decoder[T]) -> list[T]:
+        caller = self.client.caller
+        if self.max_staleness is not None:
+            for query in queries:
+                allow_staleness(query, self.max_staleness)
+        table, timeout = await caller.connect("scan", self.timeout)
+        route = caller.route(table, self.keys.job, stale=self.max_staleness is not None)
+
+        def start(query: Query) -> Pending[T]:
+            return caller.start_query(route, query, decoder, timeout)
+
+        return await caller.finish_each(start, queries)
+
+    async def pages(self, state: JobState | None, limit: int) -> AsyncIterator[Iterable[JobInfo]]:
+        """Yield up to `limit` jobs in `state`, ordered by id. A `limit` of 0 yields all."""
+        listed = 0
+        page_size = LISTED_PAGE_JOBS
+        if limit and state != "waiting":  # `_ids` drops the running jobs from "waiting" pages
+            page_size = min(limit, page_size)
+        async for jobs in self._ids(state, page_size):
+            page = [job for job in await self.describe(jobs) if state in (None, job.state)]
+            if limit and listed + len(page) >= limit:
+                yield page[: limit - listed]
+                return
+            listed += len(page)
+            yield page
+
+    async def _ids(self, state: JobState | None, page_size: int) -> AsyncIterator[list[bytes]]:
+        """Yield pages of ids that include the jobs in `state`, but no job that is added later.
+
+        Each page is a new read, so a slow caller cannot run into a compaction.
+        """
+        keys = self.keys
+        prefix = {
+            None: keys.payload,
+            "waiting": keys.job,
+            "running": keys.held,
+            "delayed": keys.delayed,
+            "failed": keys.failed,
+        }[state]
+        read = Range(key=prefix, range_end=prefix_end(prefix), limit=page_size, keys_only=True)
+        while True:
+            (page,) = await self._read([read])
+            jobs = [item.key[-DIGITS:] for item in page.items]
+            yield await self._unclaimed(jobs) if state == "waiting" and jobs else jobs
+            if not page.more:
+                return
+            read.key = page.next_key
+            # A job's id is the revision that added it, so the first page sets the end of the range.
+            read.range_end = min(read.range_end, prefix + digits_of(page.revision + 1))
+
+    async def _unclaimed(self, jobs: list[bytes]) -> list[bytes]:
+        """Return `jobs` without the running ones, which a transaction may have locked."""
+        held = self.keys.held
+        read = Range(key=held + jobs[0], range_end=prefix_end(held + jobs[-1]), keys_only=True)
+        (claims,) = await self._read([read])
+        running = {item.key[-DIGITS:] for item in claims.items}
+        return [job for job in jobs if job not in running]
+
+    async def describe(self, jobs: list[bytes]) -> list[JobInfo]:
+        """Return the details of those `jobs` that are still in the queue."""
+        keys = self.keys
+        prefixes = keys.payload, keys.deliveries, keys.held, keys.delayed, keys.failed
+        pages = await self._read(Range(key=prefix + job) for job in jobs for prefix in prefixes)
+        items = {item.key: item for page in pages for item in page.items}
+        described = {
+            job: _job_info(job, payload, *(items.get(prefix + job) for prefix in prefixes[1:]))
+            for job in jobs
+            if (payload := items.get(keys.payload + job))
+        }
+        running = [job for job, info in described.items() if info.state == "running"]
+        if running and (clock := await self._clock()):
+            ages = await self._ages([items[keys.held + job] for job in running], clock)
+            for job, age in zip(running, ages, strict=True):
+                described[job] = replace(described[job], age=age.seconds, is_older=age.is_older)
+        return list(described.values())
+
+
+def _job_info(
+    job: bytes,
+    payload: Item,
+    counter: Item | None,
+    claim: Item | None,
+    delayed: Item | None,
+    failed: Item | None,
+) -> JobInfo:
+    state: JobState = "waiting"
+    record = b""
+    due = None
+    lease = 0
+    holder = None
+    if failed is not None:
+        state = "failed"
+        record = failed.value
+    elif delayed is not None:
+        state = "delayed"
+        record = delayed.value[DIGITS:]
+        due = int(delayed.value[:DIGITS], 16) / 1000
+    elif claim is not None:
+        state = "running"
+        lease = claim.lease
+        holder = claim.value.decode(errors="replace")
+    deliveries = 0 if counter is None else int(counter.value)
+    error, worker, failed_at = decode_failure(record)
+    worker = holder or worker
+    return JobInfo(
+        int(job, 16), state, payload.value, deliveries, error, due, lease, worker, failed_at
+    )
