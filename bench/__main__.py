@@ -5,6 +5,7 @@
     python -m bench recipes        blocking clients, relative to ZooKeeper, PostgreSQL and Redis
     python -m bench limits         writes per hit on a moving window, from 32 threads
     python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
+    python -m bench idle           writes per plain and delayed job, with --clients idle workers
     python -m bench scaling        the estimated capacity of nine nodes, relative to three
     python -m bench transactions   transactions on 1, 2 and 4 partitions, relative to puts
     python -m bench options        TLS, the gRPC transport, partitions, Multi-Paxos, write quorums
@@ -35,6 +36,7 @@ from bench import (
     etcd_api,
     expiring,
     history,
+    idle_workers,
     large,
     library,
     moving_window,
@@ -70,6 +72,7 @@ MEAN_LINES = {
 BENCHMARKS = (
     *ROWS,
     "limits",
+    "idle",
     "transactions",
     "storage",
     "large",
@@ -115,6 +118,9 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             return cases
         case "limits":
             results = await moving_window.measure(directory, rounds, _log)
+        case "idle":
+            workers = options.clients or idle_workers.WORKERS
+            results = await idle_workers.measure(directory, rounds, workers, _log)
         case "large":
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
         case "archive":
@@ -223,7 +229,7 @@ def _parser() -> argparse.ArgumentParser:
         help="installed packages, for revisions, queues, bulk and storage",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
-    add("--clients", type=int, help="for availability: clients (default: depends on the row)")
+    add("--clients", type=int, help="for availability and idle (default: depends on the row)")
     add("--gib", type=float, help="GiB of values (default: large 10; archive 1; others 0.5)")
     return parser
 

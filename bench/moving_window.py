@@ -5,11 +5,8 @@ web server do. The nodes count the requests, so that writes that lose a conflict
 """
 
 import asyncio
-import re
 import threading
 import time
-import urllib.request
-from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,6 +15,7 @@ from limits import RateLimitItemPerHour
 from limits.strategies import MovingWindowRateLimiter
 
 from bench.large import Results
+from bench.request_counts import request_counts
 from kvorum.limits import KvorumStorage
 from tests.kit.cluster import Cluster, running_cluster
 
@@ -25,7 +23,6 @@ THREADS = 32
 HITS_PER_THREAD = 3
 """A round has a fixed number of hits, because each hit enlarges the window's value."""
 TIMEOUT_SECONDS = 60
-REQUESTS = re.compile(r'^kvorum_requests_total\{operation="(\w+)".*\} (\S+)$', re.MULTILINE)
 
 
 async def measure(directory: Path, rounds: int, log: Callable[[str], None]) -> Results:
@@ -53,13 +50,13 @@ def _round(cluster: Cluster, limiter: MovingWindowRateLimiter, key: str) -> dict
         for _ in range(HITS_PER_THREAD):
             assert limiter.hit(limit, key), "a hit within the limit was rejected"
 
-    before = _requests(cluster)
+    before = request_counts(cluster)
     started = time.perf_counter()
     with ThreadPoolExecutor(THREADS) as pool:
         for future in [pool.submit(hit_repeatedly) for _ in range(THREADS)]:
             future.result()
     seconds = time.perf_counter() - started
-    requests = _requests(cluster) - before
+    requests = request_counts(cluster) - before
     assert not limiter.hit(limit, key), "the window has lost a hit"
 
     reads = requests["get"]
@@ -68,15 +65,3 @@ def _round(cluster: Cluster, limiter: MovingWindowRateLimiter, key: str) -> dict
         "reads per hit": reads / hits,
         "hits per second": hits / seconds,
     }
-
-
-def _requests(cluster: Cluster) -> Counter[str]:
-    """Return the number of requests that all nodes have served, by operation."""
-    requests: Counter[str] = Counter()
-    for node in cluster.nodes:
-        url = f"http://{node.address}/metrics"
-        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as response:
-            page = response.read().decode()
-        for operation, count in REQUESTS.findall(page):
-            requests[operation] += int(float(count))
-    return requests

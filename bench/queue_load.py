@@ -1,8 +1,9 @@
 """One round of a queue workload: ``python -m bench.queue_load ENDPOINTS JOB QUEUE [TARGET]``.
 
 JOB is a `Job` as JSON. Each worker adds a job to QUEUE and takes one. With TARGET, it forwards that
-job in a transaction, and then finishes a job of TARGET in a second one. Only the API of release 0.5
-is used, so that it can be the baseline.
+job in a transaction, and then finishes a job of TARGET in a second one. These workloads use only
+the API of release 0.5, so that it can be the baseline. The operation "lookup" instead reads one job
+at the end of QUEUE by its id.
 """
 
 import contextlib
@@ -26,6 +27,10 @@ async def _plain(queue: Queue) -> None:
         pass
 
 
+async def _lookup(queue: Queue, job_id: int) -> None:
+    assert await queue.job(job_id) is not None, "the job was not found"
+
+
 async def _pipeline(kv: AsyncClient, source: Queue, target: Queue) -> None:
     await source.put("job")
     async with source.take() as job, kv.transaction() as t:
@@ -43,9 +48,14 @@ async def _measure(endpoints: str, job: Job, names: list[str]) -> Measurement:
         for _ in range(CLIENTS):
             kv = await stack.enter_async_context(AsyncClient(endpoints, timeout=TIMEOUT_SECONDS))
             source, *targets = (kv.queue(name, ttl=TIMEOUT_SECONDS) for name in names)
-            calls.append(
-                partial(_pipeline, kv, source, *targets) if targets else partial(_plain, source)
-            )
+            if job.operation == "lookup":
+                job_id = await source.put("job")
+                stack.push_async_callback(source.remove, job_id)
+                calls.append(partial(_lookup, source, job_id))
+            elif targets:
+                calls.append(partial(_pipeline, kv, source, *targets))
+            else:
+                calls.append(partial(_plain, source))
         workers = [repeat(calls[number % CLIENTS]) for number in range(job.in_flight)]
         await run_workers(workers, job.warm_up_seconds, (), Samples())
         samples = Samples()

@@ -22,6 +22,7 @@ ROWS = (
     Row("job-8", "plain", 8, "baseline"),
     Row("backlog-1", "plain", 1, "empty queue"),
     Row("backlog-8", "plain", 8, "empty queue"),
+    Row("lookup-1", "lookup", 1, "empty queue"),
     Row("pipeline-32", "pipeline", 32, "one partition"),
 )
 TIMEOUT_SECONDS = 120
@@ -35,7 +36,9 @@ async def measure(
     baseline: Path | None,
     log: Callable[[str], None],
 ) -> list[Comparison]:
-    """Run `rows`. The backlog has `settings.keys` delayed jobs, and as many failed ones."""
+    """Run `rows`. The backlog has `settings.keys` delayed jobs, and as many failed ones. A
+    lookup finds its job behind as many waiting ones.
+    """
     comparisons = []
     async with contextlib.AsyncExitStack() as stack:
         system = await stack.enter_async_context(_started(directory / "current", None))
@@ -52,6 +55,10 @@ async def measure(
                     log(f"skipping {row.name}: it needs --baseline")
                     continue
                 sides = partial(run, system, "plain"), partial(run, old, "plain")
+            elif row.operation == "lookup":
+                if not await kv.queue("{a}long").size():
+                    await kv.queue("{a}long").put_many(["waiting"] * settings.keys)
+                sides = partial(run, system, "{a}long"), partial(run, system, "{a}empty")
             elif row.setup == "empty queue":
                 await _fill(kv, kv.queue("{a}backlog"), settings.keys)
                 sides = partial(run, system, "{a}backlog"), partial(run, system, "{a}empty")
