@@ -46,14 +46,14 @@ function jobTable(jobs) {
     columns.push("last error");
     jobs.forEach((job, index) => rows[index].push(errorCell(job)));
   }
-  return table(columns, rows);
+  return element("div", { class: "wide" }, table(columns, rows, "jobs"));
 }
 
 function queueSummary(queue) {
   const states = ["waiting", "running", "delayed", "failed"].filter((state) => queue[state]);
   const jobs = counted(queue.count + queue.failed, "job");
   const parts = [states.length ? `${jobs}: ${states.map((state) => `${integer(queue[state])} ${state}`).join(", ")}` : jobs];
-  if (queue.age !== null) parts.push(`oldest available for ${age(queue)}`);
+  if (queue.age !== null) parts.push(`age of the oldest: ${age(queue)}`);
   parts.push(counted(queue.consumers, "waiting consumer"));
   return parts.join(" · ");
 }
