@@ -107,7 +107,8 @@ class TakeTimer:
         deadline = loop.time() + self._grace_seconds
         while not self._limit.expired():
             is_expected = loop.time() < deadline and await self._is_job_expected()
-            if not (is_expected or self._is_paused):
+            # With both `timeout` and `stop`, another task may have expired the limit meanwhile.
+            if not (is_expected or self._is_paused or self._limit.expired()):
                 # This takes effect in the next iteration of the loop, unless `pause` comes first.
                 self._limit.reschedule(loop.time())
             await asyncio.sleep(PAUSE_SECONDS)
