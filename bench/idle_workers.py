@@ -19,7 +19,7 @@ JOBS = 5
 DELAY_SECONDS = 0.5
 TIMEOUT_SECONDS = 120
 TTL_SECONDS = 3600
-"""So long that no worker renews its lease during the benchmark."""
+"""Longer than the benchmark, so that no worker has to renew its lease."""
 WRITES = ("txn", "put", "delete", "lease_grant", "lease_revoke")
 
 

@@ -71,6 +71,14 @@ def test_limits_benchmark_counts_the_writes_of_the_hits(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.rotated
+def test_idle_benchmark_counts_the_move_of_a_delayed_job(tmp_path: Path) -> None:
+    (result,) = run_benchmark(tmp_path, "idle", "--clients", "2")
+    rounds = result["rounds"]
+    assert rounds["writes per delayed job"] > rounds["writes per plain job"] > [0]
+
+
+@pytest.mark.slow
+@pytest.mark.rotated
 def test_availability_benchmark_serves_all_clients_after_a_failover(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "availability", "--rows", "clients", "--clients", "10")
     assert result["rounds"]["kill-clients: failed puts"] == [0]
