@@ -24,7 +24,7 @@ try:
     from kvorum import ArchiveError
     from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for_archive
     from kvorum_cli.settings import CommandGroup, LazyCommands, show_help_without_subcommand
-    from kvorum_cli.views.output import discard, write_note
+    from kvorum_cli.views.output import discard, escape_unencodable_output, write_note
     from kvorum_proto.shorten import shorten
 except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clean up
     sys.stderr.write("kvorum: interrupted\n")
@@ -130,6 +130,7 @@ def main() -> None:
     sys.stdin = sys.stdin or open(os.devnull, "w")  # noqa: SIM115 - for the life of the process
     sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115
     sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: SIM115
+    escape_unencodable_output()
     # Objects created by imports are never garbage, and scanning them slows down startup.
     gc.set_threshold(GARBAGE_AFTER_OBJECTS)
     code = run(sys.argv[1:])

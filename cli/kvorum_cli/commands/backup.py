@@ -10,7 +10,6 @@ layout that ``kvorum up`` expects.
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections.abc import Iterator
@@ -44,6 +43,7 @@ from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import (
     as_typed,
     counted,
+    json_text,
     write_all,
     write_json,
     write_line,
@@ -146,7 +146,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
             str(file),
         )
     if settings().json:
-        line = json.dumps(
+        line = json_text(
             {
                 "file": str(file),
                 "cluster_id": summary.cluster_id.hex(),
@@ -154,8 +154,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
                 "size_bytes": summary.size_bytes,
                 "revisions": {str(group): revision for group, revision in summary.revisions},
                 "checksum": summary.checksum.hex(),
-            },
-            ensure_ascii=False,
+            }
         )
     else:
         line = (

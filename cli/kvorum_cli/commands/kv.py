@@ -7,7 +7,6 @@ including a trailing newline.
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import warnings
@@ -34,6 +33,7 @@ from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, setting
 from kvorum_cli.views.output import (
     escape,
     json_item,
+    json_text,
     key_count,
     write_json,
     write_line,
@@ -366,7 +366,7 @@ class _JsonItems:
     def add(self, item: Item) -> None:
         separator = ",\n" if self._count else "\n"
         fields = json_item(item, keys_only=self._keys_only)
-        sys.stdout.write(separator + json.dumps(fields, ensure_ascii=False))
+        sys.stdout.write(separator + json_text(fields))
         self._count += 1
 
     def end(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import difflib
-import json
 import os
 import sys
 from collections import Counter
@@ -26,6 +25,7 @@ from kvorum_cli.settings import Command, call, confirm, settings
 from kvorum_cli.views.output import (
     escape,
     json_field,
+    json_text,
     key_count,
     write_line,
     write_note,
@@ -293,7 +293,7 @@ def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
         "conflicts": [json_field("key", key) for key in plan.conflicts],
     }
     # Omit the closing brace, so that the keys can follow as they are computed.
-    sys.stdout.write(json.dumps(summary, ensure_ascii=False)[:-1] + ', "keys": [')
+    sys.stdout.write(json_text(summary)[:-1] + ', "keys": [')
     for index, step in enumerate(plan.steps()):
         fields = {"action": step.action, **json_field("key", step.key)}
         if step.key in plan.authors:
@@ -302,5 +302,5 @@ def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
             for name, value in (("value", step.value), ("replaced", plan.replaced(step))):
                 if value is not None:
                     fields |= json_field(name, value)
-        sys.stdout.write(("," if index else "") + "\n" + json.dumps(fields, ensure_ascii=False))
+        sys.stdout.write(("," if index else "") + "\n" + json_text(fields))
     write_line("]}")

@@ -26,7 +26,7 @@ from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.event_command import EventCommand
 from kvorum_cli.settings import INT64_MAX, Command, Number, call, settings
-from kvorum_cli.views.output import escape, json_field, json_item, write_line
+from kvorum_cli.views.output import escape, json_field, json_item, json_text, write_line
 
 STANDARD_OUTPUT = 1
 
@@ -157,7 +157,7 @@ def _retry_options(event: Event, watch: Watch, *, present: bool, is_initial: boo
 
 def event_line(event: Event, *, previous: bool) -> str:
     if settings().json:
-        return json.dumps(json_event(event, previous=previous), ensure_ascii=False)
+        return json_text(json_event(event, previous=previous))
     return text_event(event, previous=previous)
 
 

@@ -1,12 +1,15 @@
 """Format keys and values, which are bytes, as text or JSON.
 
 Listings always escape invalid UTF-8, control characters and backslashes. ``kvorum txn`` accepts the
-same escapes in quoted strings. For a single value, see `write_value`.
+same escapes in quoted strings. For a single value, see `write_value`. Characters that the encoding
+of standard output lacks are escaped too; see `escape_unencodable_output`.
 """
 
 from __future__ import annotations
 
 import base64
+import codecs
+import io
 import json
 import os
 import shlex
@@ -18,6 +21,7 @@ from typing import BinaryIO, TextIO
 from kvorum import Item
 
 SHOWN_BYTES_MAX = 1024
+ERROR_HANDLER = "kvorum-escape"
 _ESCAPES = {"\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
@@ -74,9 +78,29 @@ def name_of(word: str) -> str | bytes:
 
 
 def _escape_character(character: str) -> str:
-    if character.isprintable():
-        return character
+    return character if character.isprintable() else _escape_bytes(character)
+
+
+def _escape_bytes(character: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in character.encode(errors="surrogateescape"))
+
+
+def escape_unencodable_output() -> None:
+    r"""Make standard output write a character that it cannot encode as UTF-8 bytes in ``\xNN``.
+
+    Windows, for example, uses a code page such as cp1252 for redirected output.
+    """
+    codecs.register_error(ERROR_HANDLER, _replace_unencodable)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors=ERROR_HANDLER)
+
+
+def _replace_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
+    assert isinstance(error, UnicodeEncodeError)
+    character = error.object[error.start]
+    encoded = character.encode(errors="surrogateescape")
+    # A single byte is an undecodable byte of an argument, such as a path. It is written unchanged.
+    return encoded if len(encoded) == 1 else _escape_bytes(character), error.start + 1
 
 
 def json_field(name: str, value: bytes) -> dict[str, str]:
@@ -126,8 +150,14 @@ def key_count(count: int) -> str:
     return counted(count, "key")
 
 
+def json_text(value: object) -> str:
+    """Format `value` for standard output. JSON must be UTF-8, so other encodings get only ASCII."""
+    is_utf8 = codecs.lookup(sys.stdout.encoding or "utf-8").name == "utf-8"
+    return json.dumps(value, ensure_ascii=not is_utf8)
+
+
 def write_json(value: object) -> None:
-    sys.stdout.write(json.dumps(value, ensure_ascii=False) + "\n")
+    write_line(json_text(value))
 
 
 def write_line(line: str) -> None:

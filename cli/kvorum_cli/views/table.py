@@ -4,8 +4,8 @@
 several partitions, ROLE shows how many groups the node leads, COMMIT and APPLIED are sums, and TERM
 and LAG are maxima. The catalog affects only the STATE column.
 
-On a terminal, tables fit its width. Redirected output is `PLAIN_WIDTH` columns wide, so that each
-row stays on one line for ``grep`` and ``awk``.
+On a terminal, tables fit its width. Redirected output has no width limit, so that each row stays
+complete and on one line for ``grep`` and ``awk``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,6 @@ from kvorum_proto.amounts import human_size
 HEALTHY = "healthy"
 CATCHING_UP_LAG = 1000
 """A follower that lags by more entries is shown as catching up."""
-PLAIN_WIDTH = 1000
 LONG_TABLE_ROWS = 16
 PARTS_GAP = 3
 _STYLES = {
@@ -235,7 +234,7 @@ def console(color: bool | None) -> Console:
     literal = partial(Console, markup=False, emoji=False, highlight=False)
     if not sys.stdout.isatty():
         return literal(
-            width=PLAIN_WIDTH,
+            width=sys.maxsize,
             force_terminal=False,
             color_system="standard" if color else None,
             no_color=not color,

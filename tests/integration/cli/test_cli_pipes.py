@@ -12,7 +12,7 @@ from kvorum_cli.commands.watch import watch
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
-from tests.kit.shell import Shell
+from tests.kit.shell import KVORUM, Shell
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 
@@ -117,6 +117,24 @@ def test_queue_pop_with_closed_standard_output_keeps_the_job(kvorum: Shell) -> N
     output = bash(kvorum, "kvorum queue pop mail >&-", code=Exit.INPUT_OUTPUT)
     assert "standard output is closed" in output
     assert bash(kvorum, "kvorum queue pop mail") == "hello\n"
+
+
+def test_output_in_a_code_page_escapes_missing_characters(kvorum: Shell) -> None:
+    kvorum("put", "Łódź", "Größe ✓")
+    kvorum("queue", "push", "cities", "Łódź")
+
+    def output(*arguments: str) -> bytes:
+        command = [*KVORUM, "--endpoints", kvorum.endpoints, "--timeout", "30", *arguments]
+        return subprocess.check_output(command, env=os.environ | {"PYTHONIOENCODING": "cp1252"})
+
+    city = r"\xc5\x81ód\xc5\xba"
+    assert output("scan").decode("cp1252") == f"{city}\tGröße \\xe2\\x9c\\x93\n"
+    assert city in output("history", "Łódź", "--long").decode("cp1252")
+    assert city in output("queue", "list", "cities").decode("cp1252")
+    Path("keys.json").write_bytes(output("scan", "--output", "json"))
+    kvorum("delete", "Łódź")
+    kvorum("import", "keys.json")
+    assert kvorum("get", "Łódź") == "Größe ✓\n"
 
 
 def test_cron_recipe_runs_the_job_once_and_reports_other_errors(kvorum: Shell) -> None:

@@ -1,7 +1,9 @@
 """Tests that text and JSON output is lossless and sends no control characters to a terminal."""
 
 import base64
+import io
 import json
+import sys
 
 import pytest
 from hypothesis import given
@@ -9,7 +11,17 @@ from hypothesis import strategies as st
 
 from kvorum import Item, Put
 from kvorum_cli.commands.txn_text import parse
-from kvorum_cli.views.output import escape, is_text, json_field, json_item, write_note, write_value
+from kvorum_cli.views.output import (
+    escape,
+    escape_unencodable_output,
+    is_text,
+    json_field,
+    json_item,
+    write_json,
+    write_line,
+    write_note,
+    write_value,
+)
 
 
 @given(st.binary(max_size=50))
@@ -70,3 +82,12 @@ def test_piped_value_gets_newline_only_if_text_and_not_raw(
 def test_note_is_prefixed_with_program_name(capsys: pytest.CaptureFixture[str]) -> None:
     write_note("listen")
     assert capsys.readouterr().err == "kvorum: listen\n"
+
+
+def test_undecodable_byte_of_a_path_is_written_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
+    written = io.BytesIO()
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written, "utf-8", write_through=True))
+    escape_unencodable_output()
+    write_line("Łódź-\udcff.kvb")
+    write_json("Łódź")
+    assert written.getvalue() == "Łódź-".encode() + b"\xff.kvb\n" + '"Łódź"\n'.encode()

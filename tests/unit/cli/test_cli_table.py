@@ -15,6 +15,7 @@ from kvorum_cli.views.table import (
     node_table,
     print_renderables,
     side_by_side,
+    table_of,
 )
 from kvorum_proto.amounts import human_size
 from tests.unit.cli.sample_status import ALL, CATALOG, DATA, NODE
@@ -96,6 +97,21 @@ def test_piped_table_is_plain_and_not_truncated(capsys: pytest.CaptureFixture[st
     assert normalized[1] == "n1 127.0.0.1:7400 leader 2 18 18 - 1.2 MB healthy"
     assert normalized[2].endswith("x" * 200)
     assert not any("\x1b" in line or line != line.rstrip() for line in lines)
+
+
+@pytest.mark.parametrize("long_column", range(3))
+def test_piped_table_with_long_cell_has_one_complete_line_per_row(
+    capsys: pytest.CaptureFixture[str], long_column: int
+) -> None:
+    table = table_of("FIXED", "FOLDED", "LAST")
+    table.columns[1].no_wrap = False
+    table.columns[1].overflow = "fold"
+    cells = ["1", "2", "3"]
+    cells[long_column] = " ".join(["error 4711"] * 2000)
+    table.add_row(*cells)
+    print_renderables(console(None), table)
+    _, row = capsys.readouterr().out.splitlines()
+    assert row.split() == " ".join(cells).split()
 
 
 def test_status_formats_as_json() -> None:
