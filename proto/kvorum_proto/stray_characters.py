@@ -1,4 +1,4 @@
-"""Find invisible characters around settings, as an environment file with CRLF leaves them.
+"""Find the quotes and invisible characters that an environment file can leave around settings.
 
 They are reported but not removed, because data may exist under a name that includes them.
 """
@@ -6,9 +6,11 @@ They are reported but not removed, because data may exist under a name that incl
 import unicodedata
 from collections.abc import Iterable, Mapping
 
+QUOTES = ('"', "'")
+
 
 def stray_character_warning(subject: str, value: str) -> str | None:
-    """Return a warning if `value` begins or ends with an invisible character.
+    """Return a warning if `value` is quoted, or begins or ends with an invisible character.
 
     The warning omits `value`, which may be secret.
     """
@@ -23,6 +25,11 @@ def stray_character_warning(subject: str, value: str) -> str | None:
                 f"{subject} {position} with the character {character!r}, which counts as part of "
                 "it; remove the character unless it is intended"
             )
+    if len(value) > 1 and value[0] == value[-1] and value[0] in QUOTES:
+        return (
+            f"{subject} is enclosed in quotes, which count as part of it; if it comes from a file "
+            "for 'docker --env-file', remove the quotes there"
+        )
     return None
 
 

@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Literal, TypeAlias
 
+from kvorum_proto.stray_characters import QUOTES
+
 DNS_PORT = 53
 NODE_PORT = 7400
 FORMS = "host:port, dns:///name:port or srv:///name"
@@ -110,6 +112,8 @@ def parse_endpoint(text: str) -> Endpoint:
 
 def _address_problem(text: str) -> str:
     """Return why `text` is not a ``host:port`` address, and what to write instead."""
+    if text.startswith(QUOTES) or text.endswith(QUOTES):
+        return "includes a quote character; remove it"
     if (url := _URL.fullmatch(text)) and url[1] not in ("dns", "srv"):
         forms = (url[2], f"{url[2]}:{NODE_PORT}")
         address = next(filter(split_address, forms), "host:port")

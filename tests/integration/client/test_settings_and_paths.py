@@ -1,4 +1,4 @@
-"""Settings with invisible characters, and backups to a path."""
+"""Settings with quotes or invisible characters, and backups to a path."""
 
 import io
 
@@ -29,6 +29,28 @@ def test_namespace_with_stray_character_warns_and_keeps_its_data(node, name, mon
     assert run(["--endpoints", node.endpoints, "get", "key"]) == 0
     output, note = capsys.readouterr()
     assert (output.strip(), character in note, note.count("\n")) == ("kept", True, 1)
+
+
+@pytest.mark.parametrize("name", ['"shop"', "'shop'", '""'])
+def test_quoted_namespace_warns_and_keeps_its_data(node, name, monkeypatch, capsys):
+    with pytest.warns(UserWarning, match="enclosed in quotes"), node.client(namespace=name) as kv:
+        kv.put("key", "kept")
+    monkeypatch.setenv("KVORUM_NAMESPACE", name)
+    assert run(["--endpoints", node.endpoints, "get", "key"]) == 0
+    output, note = capsys.readouterr()
+    assert (output, "enclosed in quotes" in note) == ("kept\n", True)
+
+
+def test_quoted_variables_warn_without_showing_their_values(node, monkeypatch):
+    monkeypatch.setenv("KVORUM_TOKEN", '"secret"')
+    with pytest.warns(UserWarning, match="KVORUM_TOKEN is enclosed in quotes") as caught:
+        AsyncClient(node.endpoints)
+    assert "secret" not in str(caught[0].message)
+    warnings = []
+    load([], {"KVORUM_DATA": '"data"'}, warnings.append)
+    assert warnings[0].startswith("KVORUM_DATA is enclosed in quotes")
+    for password in ('"', "'tis", "\"mixed'"):
+        assert variable_warnings({"KVORUM_PASSWORD": password}, ["KVORUM_PASSWORD"]) == []
 
 
 def test_password_with_carriage_return_warns_without_showing_it(node, monkeypatch):

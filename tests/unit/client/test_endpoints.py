@@ -46,6 +46,8 @@ def test_arbitrary_text_parses_or_fails_with_one_line(text: str) -> None:
     ("text", "message"),
     [
         ("n1", "'n1' has no port"),
+        ('"n1:7400"', "includes a quote"),
+        ("'n1:7400,n2:7400'", "includes a quote"),
         (":7400", "has no valid host"),
         ("n1:70000", "has the invalid port '70000'"),
         ("http://n1:7400", "is a URL, not an address; write n1:7400$"),
