@@ -137,9 +137,16 @@ def test_output_in_a_code_page_escapes_missing_characters(kvorum: Shell) -> None
     assert kvorum("get", "Łódź") == "Größe ✓\n"
 
 
-def test_cron_recipe_runs_the_job_once_and_reports_other_errors(kvorum: Shell) -> None:
+def test_cron_recipe_runs_the_job_once_per_local_day_and_reports_errors(kvorum: Shell) -> None:
     script = recipe("guide/coordination.md", "cron/").replace("./report", "echo ran")
-    script = f"date() {{ echo 2026-03-01; }}\n{script}"
-    assert [bash(kvorum, script) for _ in range(2)] == ["ran\n", ""]
+
+    def run_at(moment: str) -> str:
+        berlin = "export TZ=CET-1CEST,M3.5.0,M10.5.0/3"
+        return bash(kvorum, f'{berlin}; date() {{ command date -d {moment} "$@"; }}\n{script}')
+
+    assert run_at("2027-03-28T01:30+01:00") == "ran\n"
+    assert run_at("2027-03-28T01:31+01:00") == ""
+    # Daylight saving time has started, so it is still March 28 in UTC.
+    assert run_at("2027-03-29T01:30+02:00") == "ran\n"
     (error,) = bash(kvorum, script.replace("2d", "never"), code=2).splitlines()
     assert "'never' is not a duration" in error
