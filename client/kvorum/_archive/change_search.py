@@ -4,18 +4,19 @@ from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 
+from kvorum._archive.change_stacks import ChangeStacks
 from kvorum._archive.lookup import Index, time_text
-from kvorum._archive.objects import Archive, ArchiveSegment
+from kvorum._archive.objects import READ_AHEAD, Archive, ArchiveSegment
 from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
-BATCH_SEGMENTS = 16
-"""The number of segments per `Batch`. All their reads end before the batch is yielded."""
+BATCH_BYTES = 256 << 10
+"""A `Batch` ends when its changes reach this size."""
 
 GroupChanges = list[tuple[int, HistoryEvent]]
 """Changes with their groups."""
@@ -34,6 +35,9 @@ class ChangeSearch:
 
     The times `since_us` and `until_us` only select segments, so the caller must filter the changes.
     A damaged segment causes a warning, or raises `Damaged` if its number is in `required`.
+
+    The search holds up to `READ_AHEAD` segments without their bodies, one batch, and one change per
+    partition. The other changes that it has found wait in `ChangeStacks`.
     """
 
     def __init__(
@@ -51,30 +55,37 @@ class ChangeSearch:
         self._until_us = until_us
         self._required = required
         self._names = _UserNames(index.archive)
-        self._pending: dict[int, deque[HistoryEvent]] = defaultdict(deque)
-        """By partition, the changes that were found but not yielded yet, newest first."""
+        self._pending: dict[int, deque[tuple[SegmentHeader, ChangeStacks]]] = defaultdict(deque)
+        """By partition, the segments with changes that follow its head, newest first."""
+        self._heads: dict[int, HistoryEvent] = {}
+        """By partition, the newest change that was found but not yielded yet."""
 
     def batches(self) -> Iterator[Batch]:
         """Yield the changes. Those of different partitions are ordered by time."""
         numbers = self._index.numbers
-        # The times increase only within a run, so each run is searched separately. Damaged segments
-        # at the end of a run have no readable `run_start`, and count as a part of that run.
-        while last := self._archive.first_readable(reversed(numbers)):
-            start = bisect_left(numbers, last.header.run_start)
-            yield from self._read(self._select(numbers[start:]))
-            yield Batch(self._pop_after(-1))  # all remaining changes of the run
-            numbers = numbers[:start]
-        # No segment of the remaining runs is readable, so these reads only report the damage.
-        yield from self._read(numbers[::-1])
+        try:
+            # The times increase only within a run, so each run is searched separately. Damaged
+            # segments at the end of a run have no readable `run_start`, and count as a part of it.
+            while last := self._archive.first_readable(reversed(numbers)):
+                start = bisect_left(numbers, last.header.run_start)
+                yield from self._read(self._select(numbers[start:]))
+                yield from self._pop_after(-1)  # all remaining changes of the run
+                numbers = numbers[:start]
+            # No segment of the remaining runs is readable, so these reads only report the damage.
+            yield from self._read(numbers[::-1])
+        finally:
+            for segments in self._pending.values():
+                for _, stacks in segments:
+                    stacks.close()
 
     def _read(self, selected: Sequence[int]) -> Iterator[Batch]:
-        for offset in range(0, len(selected), BATCH_SEGMENTS):
-            batch = Batch()
-            batch_numbers = selected[offset : offset + BATCH_SEGMENTS]
-            reads = list(self._archive.read_ahead(batch_numbers))
-            for number, read in zip(batch_numbers, reads, strict=True):
-                self._add(number, read, batch)
-            yield batch
+        for offset in range(0, len(selected), READ_AHEAD):
+            numbers = selected[offset : offset + READ_AHEAD]
+            # The reads end before the first yield, so that an abandoned search leaves no thread.
+            reads = deque(self._archive.read_ahead(numbers))
+            for number in numbers:
+                yield from self._search(number, reads.popleft())
+            yield Batch()  # lets the caller cancel a search that finds nothing
 
     def _select(self, run: Sequence[int]) -> range:
         """Return the segments of `run` that may have changes of the period, newest first."""
@@ -94,29 +105,45 @@ class ChangeSearch:
             last = reached.number if reached else last
         return range(last, first - 1, -1)
 
-    def _add(self, number: int, read: Future[ArchiveSegment], batch: Batch) -> None:
+    def _search(self, number: int, read: Future[ArchiveSegment]) -> Iterator[Batch]:
         try:
-            segment = read.result()
-            found: GroupChanges = []
-            for group, page in self._archive.pages(segment):
-                for change in page.changes:
-                    if self._matches(change.item.key):
-                        # A reference to a change would keep its whole page in memory.
-                        found.append((group, _copy(change)))
+            header = read.result().header
+            self._add(read.result())
         except Damaged as damage:
             if number in self._required:
                 raise
-            batch.warnings.append(f"changes may be missing from the list: {damage}")
+            yield Batch(warnings=[f"changes may be missing from the list: {damage}"])
             return
-        header = segment.header
-        for group, change in reversed(found):
-            if change.author.user:
-                change.author.name = self._names.of(change.author.user, header)
-            self._pending[group].append(change)
-        # The partitions are cut one after the other, so older segments may have later changes.
-        batch.changes += self._pop_after(header.time_us + CLOCK_SKEW_US_MAX)
         if warning := self._missing_before(header):
-            batch.warnings.append(warning)
+            yield Batch(warnings=[warning])
+        # The partitions are cut one after the other, so older segments may have later changes.
+        yield from self._pop_after(header.time_us + CLOCK_SKEW_US_MAX)
+
+    def _add(self, segment: ArchiveSegment) -> None:
+        """Make the matching changes of `segment` pending. If it is damaged, add none of them."""
+        with ExitStack() as cleanup:
+            stacks = cleanup.enter_context(closing(ChangeStacks()))
+            for group, page in self._archive.pages(segment):
+                for change in page.changes:
+                    if self._matches(change.item.key):
+                        stacks.push(group, change)
+            if stacks.tops:
+                cleanup.pop_all()
+        for group in list(stacks.tops):
+            self._pending[group].append((segment.header, stacks))
+            if group not in self._heads:
+                self._advance(group)
+
+    def _advance(self, group: int) -> None:
+        """Make the next pending change of `group` its head."""
+        header, stacks = self._pending[group][0]
+        change = self._heads[group] = stacks.pop(group)
+        if group not in stacks.tops:
+            self._pending[group].popleft()
+        if not stacks.tops:
+            stacks.close()
+        if change.author.user:
+            change.author.name = self._names.of(change.author.user, header)
 
     def _missing_before(self, header: SegmentHeader) -> str:
         """Return a warning if changes of the period precede `header`, but are not archived."""
@@ -135,26 +162,30 @@ class ChangeSearch:
             return ""
         before = self._archive.first_readable([header.number - 1])
         if before is None:
-            return ""  # `_add` reports a damaged segment
+            return ""  # `_search` reports a damaged segment
         if self._until_us is not None and self._until_us <= before.header.time_us:
             return ""
         return f"{location} lacks changes between {time_text(before.header.time_us)} and {since}"
 
-    def _pop_after(self, time_us: int) -> GroupChanges:
-        """Remove and return the pending changes that are later than `time_us`."""
-        popped: GroupChanges = []
-        while groups := [group for group in sorted(self._pending) if self._pending[group]]:
-            group = max(groups, key=lambda candidate: self._pending[candidate][0].time_us)
-            if self._pending[group][0].time_us <= time_us:
+    def _pop_after(self, time_us: int) -> Iterator[Batch]:
+        """Remove and yield the pending changes that are later than `time_us`."""
+        batch = Batch()
+        size = 0
+        while self._heads:
+            group = max(sorted(self._heads), key=lambda candidate: self._heads[candidate].time_us)
+            if self._heads[group].time_us <= time_us:
                 break
-            popped.append((group, self._pending[group].popleft()))
-        return popped
-
-
-def _copy(change: HistoryEvent) -> HistoryEvent:
-    copy = HistoryEvent()
-    copy.CopyFrom(change)
-    return copy
+            change = self._heads.pop(group)
+            if self._pending[group]:
+                self._advance(group)
+            batch.changes.append((group, change))
+            size += change.ByteSize()
+            if size >= BATCH_BYTES:
+                yield batch
+                batch = Batch()
+                size = 0
+        if batch.changes:
+            yield batch
 
 
 class _UserNames:

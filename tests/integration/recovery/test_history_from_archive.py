@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest, SeveralPartitions
-from kvorum._archive.change_search import BATCH_SEGMENTS
+from kvorum._archive.objects import READ_AHEAD
 from kvorum._undo.archived_history import ArchivedSelection
 from tests.integration.support.archive import Site
 from tests.kit.cluster import run_program, running_cluster
@@ -25,7 +25,7 @@ async def archive_a_mistake(site):
     await site.kv.delete_range(prefix="app/")
     await site.kv.queue("jobs").put("has reserved keys, which no history lists")
     await follower.step()
-    assert len(site.files("segments")) > BATCH_SEGMENTS
+    assert len(site.files("segments")) > READ_AHEAD
     return times
 
 

@@ -2,6 +2,9 @@
 
 import io
 import random
+import subprocess
+import sys
+import tempfile
 from contextlib import closing, suppress
 
 import pytest
@@ -136,6 +139,53 @@ def test_history_warns_if_all_segments_of_the_first_run_are_damaged(tmp_path):
     (tmp_path / archive.cluster / segment_name(1)).write_bytes(b"")
     batches = ChangeSearch(Index(archive), lambda _: True, None, None).batches()
     assert any(segment_name(1) in warning for batch in batches for warning in batch.warnings)
+
+
+def archive_of_values(root, count, size):
+    """Write one segment in which the revisions from 1 to `count` put values of `size` bytes."""
+    archive, file = Archive(DirectoryStore(root), "ab" * 16), io.BytesIO()
+    groups = [{"cut": count, "through": count}]
+    header = SegmentHeader(cluster_id=b"\xab" * 16, number=1, run_start=1, groups=groups)
+    writer = SegmentWriter(file, header)
+    for revision in range(1, count + 1):
+        item = {"key": b"k", "value": bytes(size), "mod_revision": revision, "version": 1}
+        writer.page(1, ChangePage(changes=[{"item": item, "time_us": revision}]))
+    append(archive, header, file, writer.finish())
+    return archive
+
+
+HISTORY_MEMORY = """
+import asyncio, pathlib, re, sys
+from kvorum import AsyncClient
+
+async def peak_after(archive):
+    (event,) = await AsyncClient().history("k", limit=1, from_backup=archive)
+    status = pathlib.Path("/proc/self/status").read_text()
+    print(event.revision, re.search(r"VmHWM:\\s*(\\d+)", status)[1])
+
+for archive in sys.argv[1:]:
+    asyncio.run(peak_after(archive))
+"""
+
+
+def test_history_memory_does_not_grow_with_unlisted_values(tmp_path):
+    for count in (20, 500):
+        (tmp_path / str(count)).mkdir()
+        archive_of_values(tmp_path / str(count), count, 100_000)
+    command = [sys.executable, "-c", HISTORY_MEMORY, tmp_path / "20", tmp_path / "500"]
+    small, small_kib, large, large_kib = map(int, subprocess.check_output(command).split())
+    assert (small, large) == (20, 500)
+    assert large_kib - small_kib < 15_000
+
+
+@pytest.mark.parametrize("directory", [".", "missing"])
+def test_history_of_a_large_segment_is_complete_with_any_tmpdir(tmp_path, monkeypatch, directory):
+    archive = archive_of_values(tmp_path, 20, 100_000)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / directory))
+    batches = ChangeSearch(Index(archive), bool, None, None).batches()
+    items = [change.item for batch in batches for _, change in batch.changes]
+    assert [item.mod_revision for item in items] == list(range(20, 0, -1))
+    assert {item.value for item in items} == {bytes(100_000)}
 
 
 def test_search_for_the_change_to_undo_skips_only_damage_after_its_time(tmp_path):
