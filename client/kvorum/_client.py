@@ -192,7 +192,7 @@ class AsyncClient(
         if isinstance(cluster_id, str):
             cluster_id = _parse_cluster_id(cluster_id)
         if endpoints is None and default_clients.redirects:
-            # The pytest plugin redirects this client to a test node. The TLS and login settings are
+            # `kvorum.testing` redirects this client to a test node. The TLS and login settings are
             # not read, because their files need not exist where the tests run.
             target = _ClusterAddress(default_clients.redirects[-1])
             login = None

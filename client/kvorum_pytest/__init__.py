@@ -36,8 +36,9 @@ class _Redirect:
 
     def __init__(self, stack: ExitStack) -> None:
         from kvorum.testing import Cluster, ClusterError
-        from kvorum.testing._clients import probe_client
-        from kvorum.testing._redirect import redirect_clients, redirect_new_clients
+        from kvorum.testing._redirect import redirect_new_clients
+        from kvorum.testing._shared_node import shared_node
+        from kvorum.testing._variables import variables_for
 
         # Exit handlers run in reverse order. This one is registered first, so that those of the
         # application can still use the node.
@@ -48,12 +49,10 @@ class _Redirect:
         except ClusterError as error:
             raise pytest.UsageError(f"kvorum_redirect: {error}") from None
         endpoints = self.node.endpoints
-        self._client = stack.enter_context(probe_client(endpoints, CLIENT_TIMEOUT_SECONDS))
-        stack.enter_context(_variables_for(self.node, keep_namespace=False))
-        stack.enter_context(redirect_clients(endpoints))
+        stack.enter_context(shared_node(self.node))
 
         def redirect_exit_handlers() -> None:
-            until_exit.enter_context(_variables_for(self.node, keep_namespace=True))
+            until_exit.enter_context(variables_for(endpoints, keep_namespace=True))
             redirect_new_clients(endpoints)
 
         # The redirect ends with the session, because the caller of `pytest.main` may continue. It
@@ -62,10 +61,9 @@ class _Redirect:
 
     @pytest.fixture(autouse=True)
     def _kvorum_rollback(self) -> Iterator[None]:
-        from kvorum.testing._rollback import rolled_back
+        from kvorum.testing import rolled_back
 
-        # The application may have loaded an environment file since the session started.
-        with _variables_for(self.node, keep_namespace=True), rolled_back(self._client):
+        with rolled_back():
             yield
 
     @pytest.fixture
@@ -215,28 +213,16 @@ def _start_cluster(*args: Any, **kwargs: Any) -> Cluster:
 @contextmanager
 def _use_in_test(request: pytest.FixtureRequest, cluster: Cluster) -> Iterator[None]:
     """Make `cluster` the default cluster of the current test, and show its logs on failure."""
-    from kvorum.testing._redirect import redirect_clients, warn_about_other_clusters
+    from kvorum.testing._redirect import redirected_to, warn_about_other_clusters
+    from kvorum.testing._variables import variables_for
 
     request.node.stash.setdefault(_CLUSTERS, []).append((request.fixturename, cluster))
     redirect = request.config.stash.get(_REDIRECT, None)
     with ExitStack() as stack:
         if redirect is None:
-            stack.enter_context(_variables_for(cluster, keep_namespace=False))
+            stack.enter_context(variables_for(cluster.endpoints, keep_namespace=False))
             stack.enter_context(warn_about_other_clusters(cluster.endpoints))
         elif cluster is not redirect.node:
-            stack.enter_context(_variables_for(cluster, keep_namespace=True))
-            stack.enter_context(redirect_clients(cluster.endpoints))
-        yield
-
-
-@contextmanager
-def _variables_for(cluster: Cluster, *, keep_namespace: bool) -> Iterator[None]:
-    """Set KVORUM_ENDPOINTS to the addresses of `cluster`, and unset the other KVORUM_* variables.
-    With `keep_namespace`, KVORUM_NAMESPACE stays set.
-    """
-    with pytest.MonkeyPatch.context() as environment:
-        for name in [name for name in os.environ if name.startswith("KVORUM_")]:
-            if not (keep_namespace and name == "KVORUM_NAMESPACE"):
-                environment.delenv(name)
-        environment.setenv("KVORUM_ENDPOINTS", cluster.endpoints)
+            stack.enter_context(variables_for(cluster.endpoints, keep_namespace=True))
+            stack.enter_context(redirected_to(cluster.endpoints))
         yield

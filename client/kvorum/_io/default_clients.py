@@ -1,4 +1,4 @@
-"""The clients without explicit endpoints, which the pytest plugin redirects to test clusters."""
+"""The clients without explicit endpoints, which `kvorum.testing` redirects to test clusters."""
 
 from collections.abc import Callable
 from weakref import WeakKeyDictionary
@@ -10,4 +10,4 @@ callers: WeakKeyDictionary[Caller, Callable[[], Caller]] = WeakKeyDictionary()
 """The `Caller` of each such client, and a function that creates one for the current redirect."""
 
 redirects: list[tuple[Endpoint, ...]] = []
-"""The endpoints of the test clusters. The last entry applies. Empty outside pytest."""
+"""The endpoints of the test clusters. The last entry applies. Empty outside tests."""

@@ -20,18 +20,24 @@ def redirect_new_clients(endpoints: str) -> None:
     default_clients.redirects.append(parse_endpoints(endpoints))
 
 
-@contextmanager
-def redirect_clients(endpoints: str) -> Iterator[None]:
-    """Connect existing and new clients to `endpoints` during the block. Blocks can be nested.
+def start_redirect(endpoints: str) -> dict[Caller, Caller]:
+    """Connect existing and new clients to `endpoints`.
 
-    The earlier connections stay open, so that their watches and views outlive the block.
+    Return, for the `Caller` of each existing client, a `Caller` with its earlier connections. They
+    stay open, because watches and views may use them.
     """
     redirect_new_clients(endpoints)
-    earlier = {
+    return {
         caller: _swap_connections(caller, new_caller())
         for caller, new_caller in list(default_clients.callers.items())
         if caller.connections.unusable is None
     }
+
+
+@contextmanager
+def redirected_to(endpoints: str) -> Iterator[None]:
+    """Connect existing and new clients to `endpoints` during the block. Blocks can be nested."""
+    earlier = start_redirect(endpoints)
     try:
         yield
     finally:

@@ -13,7 +13,7 @@ DELETES_PER_TXN = 100
 
 
 @contextmanager
-def rolled_back(kv: Client) -> Iterator[None]:
+def restoring(kv: Client) -> Iterator[None]:
     """Restore the keys of a one-partition cluster after the block, and revoke its new leases.
 
     Unlike `Client.revert`, this includes the keys of recipes and does not depend on the history.
@@ -21,7 +21,13 @@ def rolled_back(kv: Client) -> Iterator[None]:
     """
     items = _all_items(kv)
     leases = _lease_ids(kv)
-    yield
+    try:
+        yield
+    finally:
+        _restore(kv, items, leases)
+
+
+def _restore(kv: Client, items: dict[RecipeKey, Item], leases: set[int]) -> None:
     found = _all_items(kv)
     for key, item in items.items():
         if item != found.get(key):

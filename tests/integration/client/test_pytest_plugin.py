@@ -50,6 +50,8 @@ def test_other(request):
 
 def test_guide_examples_pass_with_xdist(tmp_path: Path) -> None:
     blocks = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+    # The call of `redirect_clients` stays, to show that it does not disturb the plugin.
+    blocks = [block for block in blocks if "unittest.TestCase" not in block]
     check_all_pass(tmp_path, "\n".join(blocks), "--numprocesses=2", *REDIRECT)
 
 

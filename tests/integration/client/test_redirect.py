@@ -1,14 +1,19 @@
-"""The redirect and the rollback behind the pytest setting ``kvorum_redirect``."""
+"""The redirect and the rollback of `kvorum.testing`, with and without pytest."""
 
 import asyncio
+import os
+import re
+import subprocess
+import sys
 
 import pytest
 
 from kvorum import AsyncClient, Client
-from kvorum.testing import Cluster
-from kvorum.testing._redirect import redirect_clients
-from kvorum.testing._rollback import DELETES_PER_TXN, rolled_back
+from kvorum.testing import Cluster, ClusterError, rolled_back
+from kvorum.testing._redirect import redirected_to
+from kvorum.testing._rollback import DELETES_PER_TXN, restoring
 from tests.kit.cluster import UNREACHABLE
+from tests.kit.docs import ROOT
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +26,7 @@ def test_redirect_ignores_security_settings_of_an_existing_client(node, monkeypa
     monkeypatch.setenv("KVORUM_ENDPOINTS", UNREACHABLE)
     monkeypatch.setenv("KVORUM_TOKEN", "of the real cluster")
     with Client(tls=True, cluster_id="ab", timeout=30) as kv:
-        with redirect_clients(node.endpoints):
+        with redirected_to(node.endpoints):
             assert kv.get("absent") is None
         assert kv.endpoints() == (UNREACHABLE,)
 
@@ -33,7 +38,7 @@ def test_rollback_restores_keys_and_recipes(node):
         kv.put("leased", "1", lease=lease)
         kv.put("expiring", "1", ttl=600)
         with kv.lock("of a fixture") as lock:
-            with rolled_back(kv):
+            with restoring(kv):
                 jobs.put("later")
                 kv.delete("leased")
                 kv.increment("expiring")
@@ -56,6 +61,87 @@ def test_leases_are_renewed_after_a_redirect_in_a_later_event_loop(node, monkeyp
             assert lock.held
 
     for until_renewed in (False, True):
-        with redirect_clients(node.endpoints):
+        with redirected_to(node.endpoints):
             asyncio.run(hold(until_renewed))
     asyncio.run(kv.close())
+
+
+def test_rollback_without_redirect_is_rejected():
+    with pytest.raises(ClusterError, match="redirect_clients"), rolled_back():
+        pass
+
+
+APPLICATION = """
+import atexit, kvorum
+
+atexit.register(lambda: print("at exit:", *kv.endpoints()))
+kv = kvorum.Client(timeout=30)
+mail = kv.queue("mail")
+view = kv.view(prefix="cart/").__enter__()
+"""
+
+UNITTESTS = """
+import multiprocessing, os, sys, unittest
+import kvorum.testing
+from shop import kv, mail
+
+def worker():
+    try:
+        with kvorum.testing.rolled_back():
+            sys.exit("used the node of the parent")
+    except kvorum.testing.ClusterError:
+        assert kv.get("seed")
+    kvorum.testing.redirect_clients()
+    assert kv.get("seed") is None
+    with kvorum.testing.rolled_back():
+        mail.put("in a worker")
+
+class Test(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.enterClassContext(kvorum.testing.rolled_back())
+        kv.put("seed", "")
+
+    def test_failed_block_is_rolled_back(self):
+        with self.assertRaises(KeyError), kvorum.testing.rolled_back():
+            mail.put("job")
+            kv.delete("seed")
+            raise KeyError
+        assert (mail.size(), kv.count()) == (0, 1)
+
+    def test_environment_names_the_node(self):
+        assert os.environ["KVORUM_ENDPOINTS"] == kvorum.testing.redirect_clients().endpoints
+        assert "KVORUM_TRANSPORT" not in os.environ
+
+    def test_forked_worker_gets_its_own_node(self):
+        child = multiprocessing.get_context("fork").Process(target=worker)
+        child.start()
+        child.join()
+        assert child.exitcode == 0
+        assert kv.get("seed")
+"""
+
+
+def test_unittest_with_the_guides_setup_leaves_the_real_cluster_unchanged(node, tmp_path):
+    guide = (ROOT / "docs/guide/testing.md").read_text(encoding="utf-8")
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "shop.py").write_text(APPLICATION)
+    (tmp_path / "tests/test_more.py").write_text(UNITTESTS)
+    for name, code in re.findall(r"```python\n# (tests/\S+)\n(.*?)```", guide, re.DOTALL):
+        (tmp_path / name).write_text(code)
+    # The application connects to the real cluster before the redirect.
+    program = "import shop, unittest; unittest.main(None, argv=['unittest', 'discover'])"
+    variables = {"KVORUM_ENDPOINTS": node.endpoints, "KVORUM_TRANSPORT": "frames"}
+    with node.client(timeout=30) as real:
+        revision = real.current_revision()
+        done = subprocess.run(
+            [sys.executable, "-c", program],
+            cwd=tmp_path,
+            env=os.environ | variables,
+            capture_output=True,
+            text=True,
+        )
+        assert re.search(r"\nRan 5 tests in .*\n\nOK\n\Z", done.stderr), done.stderr
+        assert real.current_revision() == revision
+    assert done.stdout.startswith("at exit:")
+    assert node.endpoints not in done.stdout
