@@ -38,6 +38,7 @@ nav:
       - guide/coordination.md
       - guide/queues.md
       - guide/testing.md
+      - guide/django.md
       - guide/moving-keys.md
       - guide/undo.md
       - guide/observability.md
