@@ -54,7 +54,12 @@ def test_guide_confirms_orders_and_its_tests_keep_the_real_queue(
         assert kv.current_revision() == revision
 
         with subprocess.Popen(
-            work.split(), cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True
+            work.split(),
+            cwd=tmp_path,
+            env=environment,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
         ) as worker:
             try:
                 assert worker.stdout.readline() == "confirming order 1\n"
