@@ -261,6 +261,8 @@ class Stream(asyncio.Protocol):
         # Most reads return whole frames, which are parsed without the buffer.
         if self._received or self._preamble or self._is_discarding:
             data = self._buffer(data)
+        else:
+            data = bytes(data)  # the event loop of Windows passes a bytearray
         begin = 0
         size = len(data)
         while size - begin >= HEAD_BYTES and not self._has_ended:

@@ -80,10 +80,11 @@ async def test_frames_are_reassembled_from_any_fragmentation(
         stream.deliver_to(received.append)
     data = ANSWER + b"".join(HEAD.pack(len(frame)) + frame for frame in frames) + HEAD.pack(END)
     for begin, end in pairwise([0, *sorted(cuts), len(data) + 200]):
-        stream.data_received(data[begin:end])
+        stream.data_received(bytearray(data[begin:end]))  # as on Windows
     while (frame := await stream.read()) is not None:
         received.append(frame)
     assert received == frames
+    assert all(type(frame) is bytes for frame in received)
 
 
 def test_end_closes_both_directions_cleanly() -> None:
