@@ -146,9 +146,10 @@ class WatchStreams:
         """Pass `watched` to its stream or subscriber, unless the stream is closed."""
         stream = self._open.get(watched.connection)
         if stream is not None:
-            stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
+            stream.queue(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
             part = self._streams.config.replies_bytes_max // len(self._open)
             stream.check_backlog(min(stream.bytes_max // CONGESTION_DIVISOR, part))
+            stream.wake()
         elif (deliver := self._subscribers.get(watched.connection)) is not None:
             deliver(watched)
 
