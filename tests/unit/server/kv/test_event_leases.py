@@ -89,6 +89,17 @@ def test_rejected_txn_leaves_no_record():
     assert records(harness) == [EventLeases()]
 
 
+def test_key_of_a_rejected_txn_is_not_deleted_with_its_lease():
+    harness = at_level(8)
+    harness.apply(Submission(lease_grant={"lease": 7, "ttl_ms": 500}), put(b"a"))
+    writes = [Put(key=b"a", lease=7), Put(key=b"b", lease=404)]
+    txn = Submission(txn=Txn(success=[Operation(put=one) for one in writes]))
+    assert harness.do(txn).HasField("error")
+    harness.machine.check_invariants()
+    harness.do(Submission(lease_revoke={"lease": 7}))
+    assert harness.get(b"a") is not None
+
+
 def test_each_row_of_a_large_entry_or_a_sweep_has_only_its_own_records():
     harness, count = at_level(8, Config(range_keys_max=100)), 250
     keys = [b"%03d" % number + b"k" * 700 for number in range(count)]
