@@ -23,7 +23,7 @@ KEPT = frozenset(
         "Admission Config KvMachine._handlers KvMachine._session_handlers",
         # Replicated state and the log, which outlive clients.
         "AccountTable CatalogMachine Log WriteAheadLog SessionTable._sessions Owners",
-        "LeaseTable._leases DeadlineHeap TtlIndex.counts",
+        "LeaseTable._leases LeaseTable._only_keys DeadlineHeap TtlIndex.counts",
         # One item for each node, group or kind of command.
         "Balancing CatchUps ClusterView Configuration PeerStreams PlaintextPeers ReplicaHealth",
         "Access._readable_revisions ConsensusCore.disconnected GroupRequests._leaders",

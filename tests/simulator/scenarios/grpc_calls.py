@@ -29,6 +29,7 @@ from tests.simulator.clients.grpc_watch import GrpcWatch
 from tests.simulator.clients.process import Process
 from tests.simulator.clients.workload import Workload
 from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.world.grpc_server import GrpcServer
 from tests.simulator.world.scheduler import SECOND
 
 PREFIXES = (b"{a}/", b"{b}/", b"{c}/")
@@ -71,22 +72,27 @@ class GrpcScenario:
 
     async def _check_resources(self) -> None:
         """Check the nodes while clients are still connected, because disconnecting hides leaks."""
-        servers = {node.name: node.grpc for node in self._cluster.members if node.grpc is not None}
+
+        def servers() -> dict[str, GrpcServer]:
+            """Return the running servers. A removed node can exit during the check."""
+            return {node.name: node.grpc for node in self._cluster.members if node.grpc is not None}
 
         def in_use() -> dict[str, dict[str, int]]:
-            return {name: used for name, one in servers.items() if (used := one.resources_in_use())}
+            return {
+                name: used for name, one in servers().items() if (used := one.resources_in_use())
+            }
 
         await _wait_until(lambda: not in_use(), SETTLE_SECONDS)
         require(not in_use(), f"idle nodes still hold resources: {in_use()}")
         for user in self._users.values():
             user.disconnect()
         await _wait_until(
-            lambda: not any(one.connections for one in servers.values()), SETTLE_SECONDS
+            lambda: not any(one.connections for one in servers().values()), SETTLE_SECONDS
         )
-        for name, server in servers.items():
+        for name, server in servers().items():
             require(not server.connections, f"{name} keeps the connections of departed clients")
         require(not in_use(), f"nodes without connections still hold resources: {in_use()}")
-        for name, server in servers.items():
+        for name, server in servers().items():
             lost = server.process.loop.lost_errors()
             require(not lost, f"{name} has exceptions that were never retrieved: {lost}")
 
