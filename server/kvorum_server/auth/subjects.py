@@ -32,12 +32,10 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     """
     if key >= FIRST_KEY:
         return key, range_end
-    kind, name, rest = _parts(key)
+    kind, name, _ = _parts(key)
     if not kind[:1].isalpha() or not name:  # not the key of a recipe
         return EVERYTHING
-    # Raising the zero byte after the name to 1 gives the upper bound of the recipe's keys.
-    recipe_end = key[: len(key) - len(rest) - 1] + b"\x01"
-    if range_end == TO_THE_END or range_end > recipe_end:
+    if range_end == TO_THE_END or range_end > recipe_end(key):
         return EVERYTHING
     return _strip_braces(name), b""
 
@@ -49,6 +47,17 @@ def spans_recipes(key: bytes, range_end: bytes) -> bool:
         for kind in LISTED_KINDS
     )
     return is_within_kind and subject_of(key, range_end) == EVERYTHING
+
+
+def recipe_end(key: bytes) -> bytes:
+    """Return the upper bound of the keys of the recipe that has `key`, or else that of `key` alone.
+
+    >>> recipe_end(b"\\x00queue\\x00{mail}\\x00job"), recipe_end(b"a")
+    (b'\\x00queue\\x00{mail}\\x01', b'a\\x00')
+    """
+    _, name, rest = _parts(key)
+    # The zero byte after the name is raised to 1.
+    return key[: len(key) - len(rest) - 1] + b"\x01" if name else key + b"\x00"
 
 
 def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:

@@ -10,6 +10,7 @@ in ``replica/reads.py``.
 """
 
 from itertools import islice
+from typing import Final
 
 from kvorum_proto.command_pb2 import (
     ChangesQuery,
@@ -25,6 +26,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.auth.permissions import Permissions
+from kvorum_server.auth.subjects import recipe_end
 from kvorum_server.cluster_limits import STEP_ITEMS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.change_pages import fill_changes
@@ -43,9 +45,12 @@ from kvorum_server.kv.versions.mvcc import Versions, fill_item
 from kvorum_server.kv.versions.past_range import PastRange
 from kvorum_server.kv.versions.scan import Budget, Marks, Page, RangeScan, Rows
 from kvorum_server.state_machine import RunningScan
-from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.engine import Engine, RowSource
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
 from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS, SLICE_SECONDS
+
+ROWS_PER_SEEK: Final = 64
+"""The unreadable rows after which a listing seeks. A seek costs as much as many rows."""
 
 
 class Queries:
@@ -247,7 +252,7 @@ class Queries:
             rows = current_rows(snapshot, versions.space, query)
         # Counts are cached for all users, so they must include every row.
         if query.readable_bounds and not (query.count_only or query.with_total):
-            rows = _readable(rows, Permissions(tuple(query.readable_bounds), (), frozenset()))
+            rows = _readable(rows, query, snapshot, versions.space)
         is_counted = bool(query.range_end) and (query.with_total or query.count_only)
         start = b""
         end = b""
@@ -307,13 +312,26 @@ class Queries:
         return result
 
 
-def _readable(rows: Rows, permissions: Permissions) -> Rows:
+def _readable(rows: Rows, query: Range, view: RowSource, space: int) -> Rows:
     """Replace the rows that the user may not read with None, which lets the scan pause."""
-    for row in rows:
-        if row is not None and permissions.may_read(unescape(row[0][PREFIX_BYTES:])):
-            yield row
-        else:
+    permissions = Permissions(tuple(query.readable_bounds), (), frozenset())
+    unreadable = 0
+    # Another user's queue can have millions of rows, so the kind of scan that lists queues skips
+    # the rest of an unreadable recipe.
+    may_seek = bool(query.range_end) and not (query.revision or query.reverse)
+    while True:
+        for row in rows:
+            key = b"" if row is None else unescape(row[0][PREFIX_BYTES:])
+            if key and permissions.may_read(key):
+                yield row
+                continue
             yield None
+            unreadable += 1
+            if may_seek and unreadable % ROWS_PER_SEEK == 0:
+                break
+        else:
+            return
+        rows = current_rows(view, space, Range(key=recipe_end(key), range_end=query.range_end))
 
 
 def _without_revision(query: Range) -> Range:
