@@ -456,3 +456,18 @@ tests:
           - {labels: '{alertname="KvorumQueueJobTooOld", severity="warning", job="kvorum", queue="mail"}', value: 1}
           - {labels: '{alertname="KvorumQueueJobsFailed", severity="warning", job="kvorum", queue="mail"}', value: 1}
       - {expr: *now, eval_time: 3h40m, exp_samples: []}
+
+  - name: Prometheus may read no queue of one cluster, and only some queues of another
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_queues_omitted{job="kvorum", instance="n1", reason="permission"}', values: "2x214 0x20"}
+      - {series: 'kvorum_queues_omitted{job="other", instance="n1", reason="permission"}', values: "2x234"}
+      - {series: 'kvorum_queues_omitted{job="other", instance="n1", reason="limit"}', values: "5x214 0x20"}
+      - {series: 'kvorum_queue_jobs{job="other", instance="n1", queue="mail", state="waiting"}', values: "0x234"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumQueuesOmitted", severity="warning", job="kvorum", reason="permission"}', value: 1}
+          - {labels: '{alertname="KvorumQueuesOmitted", severity="warning", job="other", reason="limit"}', value: 1}
+      - {expr: *now, eval_time: 3h40m, exp_samples: []}

@@ -460,3 +460,17 @@ groups:
             These jobs are not delivered again. 'kvorum queue list NAME --state failed' shows their
             errors. Fix the cause, and then retry or remove the jobs.
           manual: docs/operate/monitoring.md#queues
+      # A Prometheus user may be meant to read only some queues, but not none.
+      - alert: KvorumQueuesOmitted
+        expr: >-
+          sum by (job, reason) (kvorum_queues_omitted{reason!="permission"}) > 0
+          or (sum by (job, reason) (kvorum_queues_omitted) > 0 unless on (job) kvorum_queue_jobs)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queues without metrics: {{ $value | humanize }} ({{ $labels.reason }})"
+          description: >-
+            The alerts for queues cannot fire for these queues. For 'permission', let the user of
+            Prometheus read them. For 'limit', limit its permissions to the important queues. For
+            'error', check the load of the node.
+          manual: docs/operate/monitoring.md#queues
