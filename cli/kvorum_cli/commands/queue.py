@@ -287,7 +287,7 @@ def _list_jobs(name: str, state: JobState | None, limit: int) -> None:
         return
     rows, counts = read(_cells)
     table = table_of(">JOB", "STATE", ">DELIVERIES", "VALUE", "LAST ERROR", "WORKER")
-    for column in table.columns[3:]:
+    for column in (table.columns[1], *table.columns[3:]):
         column.no_wrap = False
         column.overflow = "fold"
     for row in rows:
