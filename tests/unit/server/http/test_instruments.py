@@ -93,7 +93,7 @@ def test_slow_requests_are_logged_with_rate_limit() -> None:
     query = wire.Query(range=wire.Range(key=b"orders/"))
     quick = Served(GROUP, "range", 9.8, 9.8, 0.0, 9.9, query, 1)
     late = Served(GROUP, "range", 8.0, 8.0, 0.0, 9.0, query, 3)
-    slow.check([quick, *[late] * 9], 10.0)
+    slow.check((quick, *[late] * 9), 10.0)
     assert len(log.lines) == 5
     assert log.lines[0] == {
         "event": "slow request",
@@ -105,10 +105,10 @@ def test_slow_requests_are_logged_with_rate_limit() -> None:
         "peers_ms": 1000.0,
         "read_ms": 1000.0,
     }
-    slow.check([late], 11.0)
+    slow.check((late,), 11.0)
     assert log.lines[-1]["untold"] == 4
     silent = Lines()
-    SlowRequests(0.0, silent).check([late], 100.0)
+    SlowRequests(0.0, silent).check((late,), 100.0)
     assert silent.lines == []
 
 

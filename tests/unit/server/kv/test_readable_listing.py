@@ -1,4 +1,4 @@
-"""Listings of recipes by a user who may read only some names."""
+"""Listings of recipes with permissions for only some names."""
 
 import pytest
 

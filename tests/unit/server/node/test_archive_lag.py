@@ -96,7 +96,7 @@ def test_report_requires_the_backup_capability() -> None:
 def test_only_the_deletion_of_a_report_is_audited() -> None:
     auditor = Auditor((), is_on=True)
     auditor.answered(CLIENT, CATALOG_GROUP, [report(NOW)], [b""])
-    assert auditor.take() == []
+    assert not auditor.take()
     auditor.answered(CLIENT, CATALOG_GROUP, [report(0)], [b""])
     assert [record.what for record in auditor.take()] == ["record_archive"]
 
