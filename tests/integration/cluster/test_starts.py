@@ -202,7 +202,8 @@ async def test_the_address_of_a_dead_member_can_be_taken(cluster: Cluster) -> No
     dead, successor, third = cluster.nodes
     successor.start("--advertise", dead.address)
     third.start()
-    async with AsyncClient(third.address, timeout=WAIT_TIMEOUT_SECONDS) as kv:
+    # The successor can lead the catalog, but does not listen at the address that it advertises.
+    async with cluster.client() as kv:
 
         async def is_taken() -> bool:
             return (successor.name, dead.address) in {
