@@ -48,6 +48,9 @@ tests:
       - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="delayed"}', values: "90000x120"}
       - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="failed"}', values: "0x120"}
       - {series: 'kvorum_queue_oldest_job_age_seconds{job="kvorum", instance="n1", queue="mail"}', values: "1x60 0+60x10 1x50"}
+      # Prometheus may not read two other queues, and one scrape is too slow.
+      - {series: 'kvorum_queues_omitted{job="kvorum", instance="n1", reason="permission"}', values: "2x120"}
+      - {series: 'kvorum_queues_omitted{job="kvorum", instance="n1", reason="error"}', values: "0x60 1 0x60"}
       # A million keys expire together.
       - {series: 'kvorum_group_expiry_lag_seconds{job="kvorum", instance="n1", group="1"}', values: "0.02x60 60+60x3 0.02x60"}
       - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.05x30 0.4 0.05 0.9 0.3 0.05x90"}
