@@ -126,7 +126,8 @@ def statement_is_not_exited_in_place_of_an_entry(difference):
     """In 0.6.0, the exit of a `with` statement ends a manual entry that was made inside it."""
     is_exit = difference.version == "0.6.0" and difference.step.action in ("exit", "close")
     is_mixed = difference.follows(*BLOCKS) and difference.follows(*ENTRIES)
-    return is_exit and is_mixed and difference.new.is_clean
+    is_own_loss = difference.new.error == "LockLost" and difference.follows("break", "expire")
+    return is_exit and is_mixed and (difference.new.is_clean or is_own_loss)
 
 
 def decorator_shares_its_object(difference):
@@ -167,9 +168,11 @@ def child_releases_lost_hold_of_parent(difference):
 
 
 def try_is_refused_after_unreleased_loss(difference):
-    """In 0.6.0, this refusal ends when the acquirer's finished thread is garbage collected."""
+    """In 0.6.0, this refusal and its warning end when the acquirer's thread has been collected."""
     is_try = difference.version == "0.6.0" and difference.step.action in TRIES
-    is_refused = difference.old.value is True and difference.new.value is False
+    new = difference.new
+    is_warned = "lost but not released" in (new.warning or "")
+    is_refused = new.value is False and (difference.old.value is True or is_warned)
     earlier = difference.script.steps[:-1]
     has_ended = any(step.action in ACQUISITIONS and step.via != "direct" for step in earlier)
     return is_try and is_refused and has_ended and difference.follows("break", "expire")
