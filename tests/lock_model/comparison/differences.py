@@ -126,8 +126,7 @@ def statement_is_not_exited_in_place_of_an_entry(difference):
     """In 0.6.0, the exit of a `with` statement ends a manual entry that was made inside it."""
     is_exit = difference.version == "0.6.0" and difference.step.action in ("exit", "close")
     is_mixed = difference.follows(*BLOCKS) and difference.follows(*ENTRIES)
-    is_own_loss = difference.new.error == "LockLost" and difference.follows("break", "expire")
-    return is_exit and is_mixed and (difference.new.is_clean or is_own_loss)
+    return is_exit and is_mixed and difference.new.is_clean
 
 
 def decorator_shares_its_object(difference):

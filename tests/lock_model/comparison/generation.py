@@ -3,9 +3,10 @@
 No model predicts the results. The generator tries each step, and after an unclean one, it replays
 the earlier steps and tries another.
 
-A script has at most one lost hold at a time. One that releases the hold of a running block has no
-losses, generators or calls through a target. Beyond these limits, the released clients often
-contradict each other, or end the hold of an unrelated caller, so they are no reference.
+A script has at most one lost hold at a time. One that has manual entries, or releases the hold of a
+running block, has no losses, generators or calls through a target. Beyond these limits, the
+released clients often contradict each other, or end the hold of an unrelated caller, so they are no
+reference.
 """
 
 import random
@@ -65,6 +66,8 @@ class Chooser:
         self.releases_blocks = not self.losses
         if self.releases_blocks:
             self.in_generator = self.through_target = 0
+        else:
+            self.entries = 0  # their exits can end the hold of a running block
 
     def choose(self, steps, execution):
         while True:
