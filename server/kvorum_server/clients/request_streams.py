@@ -123,7 +123,7 @@ class RequestStream(ClientStream[Reply]):
 
     def frame(self, replies: list[Reply]) -> bytes:
         """Encode `replies` as one frame, regardless of size."""
-        # Concatenating the encoded fields takes half as long as building a nested message.
+        # Concatenating the encoded fields is a third cheaper than building a nested message.
         parts: list[bytes] = []
         for reply in replies:
             encoded = EncodedReplies(

@@ -70,8 +70,7 @@ class FramedCall:
         await self._stream.write(frame)
 
     def post(self, frame: bytes, /) -> None:
-        if self._answered is not None:
-            self._report_accepted()
+        self._report_accepted()
         self._stream.post(frame)
 
     def _report_accepted(self) -> None:

@@ -90,7 +90,7 @@ class QueueCounts:
         waiting: The jobs that a consumer can take now.
         running: The jobs that consumers hold.
         delayed: The jobs that are not due yet, and due jobs for which no consumer has checked yet.
-        failed: The jobs that are no longer delivered, because they have reached `deliveries_max`.
+        failed: The jobs that are not delivered again, because they have reached `deliveries_max`.
         consumers: The consumers that are waiting for a job.
     """
 
