@@ -34,6 +34,7 @@ from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_proto.amounts import AmbiguousDuration, duration_ms, human_size
 from kvorum_proto.command_pb2 import RecordArchive
+from kvorum_proto.quoting import printable
 from kvorum_proto.user_files import expand_home
 
 KEEP_SECONDS_MAX = 36_500 * 86_400
@@ -122,7 +123,7 @@ def _report(event: str, text: str) -> None:
         write_json({"time": now, "event": event, "message": text})
     else:
         label = "warning: " if event in ("warning", "retrying") else ""
-        write_line(f"{now} {label}{text}")
+        write_line(f"{now} {label}{printable(text)}")
     sys.stdout.flush()
 
 
@@ -165,7 +166,7 @@ def unfollow(archive: str | None) -> None:
     if settings().json:
         write_json({"following": False})
     else:
-        destination = f" to {retired}" if retired else ""
+        destination = f" to {printable(retired)}" if retired else ""
         write_line(f"the cluster no longer expects a continuous backup{destination}")
 
 
@@ -178,7 +179,8 @@ def show_archive(location: str) -> None:
         write_json({"archive": location, "clusters": clusters})
     else:
         blocks = [
-            "\n".join(_lines(archive.location, report)) for archive, report in reports.items()
+            "\n".join(map(printable, _lines(archive.location, report)))
+            for archive, report in reports.items()
         ]
         write_line("\n\n".join(blocks))
     if problems := [problem for report in reports.values() for problem in report.problems]:

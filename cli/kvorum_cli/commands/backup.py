@@ -41,7 +41,6 @@ from kvorum_cli.settings import (
 )
 from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import (
-    as_typed,
     counted,
     json_text,
     write_all,
@@ -52,6 +51,7 @@ from kvorum_cli.views.output import (
 )
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.amounts import human_size
+from kvorum_proto.quoting import as_typed
 from kvorum_proto.staged_file import staged_file
 from kvorum_proto.times import RelativeTime
 from kvorum_proto.user_files import STANDARD_STREAM, scratch_near, seekable

@@ -29,7 +29,6 @@ from kvorum_cli.settings import (
     tls_paths,
 )
 from kvorum_cli.views.output import (
-    as_typed,
     counted,
     escape,
     write_json,
@@ -38,6 +37,7 @@ from kvorum_cli.views.output import (
     write_stderr,
 )
 from kvorum_proto.net.certificate_names import parse_serial
+from kvorum_proto.quoting import as_typed
 
 if TYPE_CHECKING:
     from kvorum_cli.certificates import Certificate, IssuedCertificate

@@ -24,8 +24,9 @@ from kvorum import (
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.machine import findings
 from kvorum_cli.settings import DATA_DEFAULT, Command, UserPath, call, settings, tls_paths
-from kvorum_cli.views.output import as_typed, write_json, write_line
+from kvorum_cli.views.output import write_json, write_line
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
+from kvorum_proto.quoting import as_typed, printable
 
 SEVERITIES = ("critical", "warning", "note")
 LOCKS_SECONDS_MAX = 60.0
@@ -67,9 +68,9 @@ def doctor(data: Path | None) -> None:
         )
     else:
         for problem in problems:
-            write_line(f"{problem.severity:<9} {problem.text}")
+            write_line(f"{problem.severity:<9} {printable(problem.text)}")
             if problem.remedy:
-                write_line(f"{'':<9} -> {problem.remedy}")
+                write_line(f"{'':<9} -> {printable(problem.remedy)}")
         if not problems:
             write_line("no problems found")
         if tolerance:

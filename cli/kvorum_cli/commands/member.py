@@ -29,7 +29,7 @@ from kvorum_cli.settings import (
     show_help_without_subcommand,
     tls_paths,
 )
-from kvorum_cli.views.output import as_typed, write_json, write_line, write_stderr
+from kvorum_cli.views.output import write_json, write_line, write_stderr
 from kvorum_cli.views.table import (
     MemberView,
     console,
@@ -38,6 +38,7 @@ from kvorum_cli.views.table import (
     print_renderables,
 )
 from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
+from kvorum_proto.quoting import as_typed
 
 POLL_SECONDS = 0.2
 STATUS_SECONDS_MAX = 2.0

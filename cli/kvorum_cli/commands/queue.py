@@ -36,7 +36,6 @@ from kvorum_cli.settings import (
 )
 from kvorum_cli.views.output import (
     age_text,
-    as_typed,
     counted,
     escape,
     json_field,
@@ -46,6 +45,7 @@ from kvorum_cli.views.output import (
     write_value,
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
+from kvorum_proto.quoting import as_typed
 
 T = TypeVar("T")
 

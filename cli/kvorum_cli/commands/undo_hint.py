@@ -8,7 +8,8 @@ from datetime import datetime
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
 from kvorum_cli.internals import before_prepared_deletes, readable_point, records_ttls
 from kvorum_cli.settings import TLS_VARIABLES, settings
-from kvorum_cli.views.output import as_typed, write_note
+from kvorum_cli.views.output import write_note
+from kvorum_proto.quoting import as_typed
 from kvorum_proto.times import MICROSECOND
 
 CONNECTION = ("endpoints", "transport", *TLS_VARIABLES, "user", "password_file", "namespace")

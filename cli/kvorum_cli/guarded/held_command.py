@@ -29,7 +29,8 @@ from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop, require_unix
 from kvorum_cli.guarded import launcher, watchdog
 from kvorum_cli.guarded.terminal import Terminal
 from kvorum_cli.signals import available_signals, handling_signals
-from kvorum_cli.views.output import as_typed, write_note
+from kvorum_cli.views.output import write_note
+from kvorum_proto.quoting import as_typed
 
 FORWARDED_SIGNALS = available_signals(
     "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGCONT", "SIGUSR1", "SIGUSR2", "SIGWINCH"

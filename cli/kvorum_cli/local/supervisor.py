@@ -37,7 +37,7 @@ from kvorum_cli.local.cluster import LocalCluster, ManifestNode
 from kvorum_cli.settings import Settings
 from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.groups import known_groups, write_quorum_line
-from kvorum_cli.views.output import as_typed, write_json, write_line, write_note
+from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_cli.views.table import (
     HEALTHY,
     NodeView,
@@ -46,6 +46,7 @@ from kvorum_cli.views.table import (
     node_table,
     print_renderables,
 )
+from kvorum_proto.quoting import as_typed
 
 NO_PERMISSIONS_HINT = (
     "auth is enabled and you have no permissions: set KVORUM_USER and KVORUM_PASSWORD_FILE, or "

@@ -12,17 +12,15 @@ import codecs
 import io
 import json
 import os
-import shlex
 import sys
 from datetime import timedelta
-from pathlib import Path
 from typing import BinaryIO, TextIO
 
 from kvorum import Item
+from kvorum_proto.quoting import hex_escaped, printable
 
 SHOWN_BYTES_MAX = 1024
 ERROR_HANDLER = "kvorum-escape"
-_ESCAPES = {"\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
 def is_text(value: bytes) -> bool:
@@ -44,24 +42,7 @@ def escape(value: bytes) -> str:
     >>> print(escape(b"a\nb\\\x00\xff"), escape("Größe".encode()))
     a\nb\\\x00\xff Größe
     """
-    text = value.decode(errors="surrogateescape")
-    if text.isprintable() and "\\" not in text:
-        return text
-    return "".join(_ESCAPES.get(character) or _escape_character(character) for character in text)
-
-
-def as_typed(word: str | Path) -> str:
-    r"""Quote `word` for a shell, on one line.
-
-    >>> print(as_typed("n1"), as_typed("my data"), as_typed("new\nline"))
-    n1 'my data' $'new\nline'
-    """
-    word = str(word)
-    text = escape(os.fsencode(word))
-    # `Stop` collapses repeated spaces in its message, so they are escaped too.
-    if text == word and "  " not in word:
-        return shlex.quote(word)
-    return "$'" + text.replace("'", "\\'").replace("  ", r" \x20") + "'"
+    return printable(value.decode(errors="surrogateescape").replace("\\", "\\\\"))
 
 
 def name_of(word: str) -> str | bytes:
@@ -75,14 +56,6 @@ def name_of(word: str) -> str | bytes:
         return typed.decode()
     except UnicodeDecodeError:
         return typed
-
-
-def _escape_character(character: str) -> str:
-    return character if character.isprintable() else _escape_bytes(character)
-
-
-def _escape_bytes(character: str) -> str:
-    return "".join(f"\\x{byte:02x}" for byte in character.encode(errors="surrogateescape"))
 
 
 def escape_unencodable_output() -> None:
@@ -100,7 +73,7 @@ def _replace_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
     character = error.object[error.start]
     encoded = character.encode(errors="surrogateescape")
     # A single byte is an undecodable byte of an argument, such as a path. It is written unchanged.
-    return encoded if len(encoded) == 1 else _escape_bytes(character), error.start + 1
+    return encoded if len(encoded) == 1 else hex_escaped(character), error.start + 1
 
 
 def json_field(name: str, value: bytes) -> dict[str, str]:
@@ -172,7 +145,7 @@ def write_all(file: BinaryIO, data: bytes) -> None:
 
 
 def write_note(line: str) -> None:
-    write_stderr(f"kvorum: {line}\n")
+    write_stderr(f"kvorum: {printable(line)}\n")
 
 
 def write_stderr(text: str) -> None:

@@ -13,7 +13,6 @@ an archive: the store accepts each segment number only once, and the loser reads
 import asyncio
 import io
 import math
-import shlex
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -53,6 +52,7 @@ from kvorum._errors import (
 from kvorum_proto.amounts import human_size
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
+from kvorum_proto.quoting import as_typed
 from kvorum_proto.threads import in_daemon_thread
 
 FINISH_SECONDS = 8
@@ -172,7 +172,7 @@ class Archiver:
             return
         damage = f"the earlier backups in {store.location} were lost"
         self._reporter.add_damage(damage)
-        dismiss = f"kvorum backup unfollow {shlex.quote(store.location)}"
+        dismiss = f"kvorum backup unfollow {as_typed(store.location)}"
         remedy = f"check the mount or the bucket, or run '{dismiss}' if you removed them"
         self._options.report("warning", f"{damage}; {remedy}")
 

@@ -1,6 +1,5 @@
 """Report the state of an archive to the cluster, and derive problems from the reports."""
 
-import shlex
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -11,6 +10,7 @@ from kvorum._types import ArchiveStatus, ClusterStatus, Problem
 from kvorum_proto.command_pb2 import CommandBatch, RecordArchive, Submission
 from kvorum_proto.levels import ARCHIVE_REPORTS_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining
+from kvorum_proto.quoting import as_typed
 from kvorum_proto.times import from_microseconds
 
 LAG_INTERVALS_MAX = 3
@@ -63,7 +63,7 @@ def _problems(archive: ArchiveStatus, now: float) -> Iterator[Problem]:
     argument = ""
     if archive.location:
         subject += f" to {archive.location}"
-        argument = f" {shlex.quote(archive.location)}"
+        argument = f" {as_typed(archive.location)}"
     if archive.lag_seconds > LAG_INTERVALS_MAX * archive.interval_seconds + LAG_GRACE_SECONDS:
         yield Problem(
             "warning",

@@ -7,6 +7,8 @@ import pytest
 
 from kvorum_cli.commands.doctor import SEVERITIES
 from kvorum_cli.exits import Exit
+from kvorum_cli.main import run
+from tests.integration.support.archive import Site
 from tests.kit.cluster import UNREACHABLE, running_cluster
 from tests.kit.shell import Shell
 
@@ -46,3 +48,24 @@ def test_doctor_reports_an_unreachable_cluster(
     kvorum = Shell(UNREACHABLE, capsysbinary)
     found = kvorum.json("doctor", "--data", str(tmp_path / "none yet"), code=Exit.UNHEALTHY)
     assert "no node answers" in str(found)
+
+
+async def test_name_of_an_archive_is_escaped(tmp_path, capsysbinary):
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        site = Site(kv, tmp_path / "a\x1b[2J\nb")
+        await site.write(await site.follower(), "0")
+        site.files("bases")[0].write_bytes(b"corrupt")
+        await site.write(await site.follower(), "1")
+        outputs = []
+        for arguments in (
+            ("doctor", "--data", str(tmp_path)),
+            ("backup", "inspect", str(site.root)),
+            ("backup", "unfollow", "unknown"),
+            ("backup", "unfollow", str(site.root)),
+        ):
+            await asyncio.to_thread(run, ["--endpoints", cluster.endpoints, *arguments])
+            outputs.append(b"".join(capsysbinary.readouterr()).decode())
+    for output in outputs:
+        assert r"a\x1b[2J" in output
+        assert "\x1b" not in output
+    assert rf"kvorum backup unfollow $'{tmp_path}/a\x1b[2J\nb'" in outputs[0]
