@@ -3,11 +3,13 @@
 import io
 import os
 import re
+import ssl
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from itertools import product
-from typing import Any, BinaryIO, TypeVar
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 import obstore.store
 from obstore.exceptions import AlreadyExistsError, BaseError
@@ -15,10 +17,15 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.store import EXCLUSIVE_BYTES_MAX, Damaged, StoreFailed
 
+if TYPE_CHECKING:
+    from obstore.store import ClientConfig, S3Config
+
 T = TypeVar("T")
 
 THROTTLED = re.compile(r"status code: (429|50[0234])")
 THROTTLED_SECONDS_MAX = 120
+CHECKSUM_REQUIRED = re.compile("Content-?MD5", re.IGNORECASE)
+"""Matches the rejection of an upload without a checksum, in which stores name this header."""
 
 PART_BYTES = 8 << 20
 PARTS_MAX = 9000
@@ -44,20 +51,27 @@ class S3Store:
     def __init__(self, location: str) -> None:
         _check_variables()
         self.location = location
-        bucket, _, prefix = location.removeprefix("s3://").partition("/")
+        # Only an explicit http:// endpoint uses plain HTTP.
+        self._options: ClientConfig = {"allow_http": True, "timeout": timedelta(minutes=1)}
+        if bundle := os.environ.get("AWS_CA_BUNDLE"):
+            self._options["root_certificate"] = _read_ca_bundle(bundle)
+        with self._errors():
+            self._configure({})
+
+    def _configure(self, config: "S3Config") -> None:
+        bucket, _, prefix = self.location.removeprefix("s3://").partition("/")
 
         def client(retries: int, seconds: int) -> obstore.store.S3Store:
             return obstore.store.S3Store(
                 bucket,
                 prefix=prefix or None,
-                # Only an explicit http:// endpoint uses plain HTTP.
-                client_options={"allow_http": True, "timeout": timedelta(minutes=1)},
+                config=config,
+                client_options=self._options,
                 retry_config={"max_retries": retries, "retry_timeout": timedelta(seconds=seconds)},
             )
 
-        with self._errors():
-            self._client = client(retries=4, seconds=15)
-            self._throttled_client = client(retries=10_000, seconds=THROTTLED_SECONDS_MAX)
+        self._client = client(retries=4, seconds=15)
+        self._throttled_client = client(retries=10_000, seconds=THROTTLED_SECONDS_MAX)
 
     def _request(self, send: Callable[[obstore.store.S3Store], T]) -> T:
         """Call `send`, and again with many more retries if the store is overloaded."""
@@ -68,6 +82,17 @@ class S3Store:
             if not THROTTLED.search(str(error)):
                 raise
         return send(self._throttled_client)
+
+    def _upload(self, put: Callable[[obstore.store.S3Store], None]) -> None:
+        """Call `put`. If the bucket demands a checksum, send one with this and later uploads."""
+        # Object Lock requires a checksum. It is not the default, because some stores reject it.
+        try:
+            return self._request(put)
+        except BaseError as error:
+            if not CHECKSUM_REQUIRED.search(str(error)):
+                raise
+        self._configure({"checksum_algorithm": "SHA256"})
+        return self._request(put)
 
     def names(self, folder: str) -> list[str]:
         with self._errors():
@@ -117,7 +142,7 @@ class S3Store:
                 s3.put(name, file, chunk_size=part_bytes, max_concurrency=3)
 
         with self._errors(), suppress(AlreadyExistsError):
-            self._request(put)
+            self._upload(put)
             return True
         return False
 
@@ -143,13 +168,40 @@ def _check_variables() -> None:
             raise InvalidArchive(f"{name} must be {expected}")  # the value may be secret
 
 
+def _read_ca_bundle(path: str) -> str:
+    """Return the PEM certificates in the file `path`, without the text between them."""
+    try:
+        text = Path(path).read_text("ascii", errors="replace")
+        found = re.findall("(?s)-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", text)
+        certificates = "\n".join(found)
+        # obstore's error for an invalid bundle does not name the cause.
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=certificates)
+    except (ssl.SSLError, TypeError, ValueError):  # TypeError: a certificate is not ASCII
+        problem = "it is not a file of PEM certificates"
+    except OSError as error:
+        problem = error.strerror or str(error)
+    else:
+        return certificates
+    raise InvalidArchive(f"cannot use AWS_CA_BUNDLE={path}: {problem}; correct or unset it")
+
+
+def _remedy(message: str) -> str:
+    if region := re.search(r"<Region>([\w.-]+)</Region>", message, re.ASCII):
+        return f"the bucket is in another region; set AWS_REGION={region[1]}"
+    if "incorrectly configured region" in message:
+        return "the bucket is probably in another region; set AWS_REGION to the bucket's region"
+    if "UnknownIssuer" in message:
+        return "if the store has a private CA, set AWS_CA_BUNDLE to the file of its certificate"
+    return "check the bucket and the AWS_* variables"
+
+
 def reason_of(message: str) -> str:
     """Summarize an error of obstore, without the credentials that a response body may contain.
 
     >>> reason_of("403: <Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>AKIA1")
     'the store responded with InvalidAccessKeyId; check the bucket and the AWS_* variables'
     """
-    remedy = "check the bucket and the AWS_* variables"
+    remedy = _remedy(message)
     # Prefer the code in the response body. The HTTP status matches only if no such code follows.
     if code := re.search(r"<Code>(\w+)</Code>|status code: (\d+[ \w]*)(?!(?s:.*)<Code>)", message):
         return f"the store responded with {code[1] or code[2]}; {remedy}"

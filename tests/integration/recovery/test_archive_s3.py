@@ -4,26 +4,35 @@ import io
 import json
 import os
 import re
+import ssl
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.objects import Archive
-from kvorum._archive.s3_store import S3Store
+from kvorum._archive.s3_store import PART_BYTES, S3Store
 from kvorum._archive.store import StoreFailed
 from kvorum._archive.upkeep import check_store
 from kvorum_cli.main import run
 from tests.integration.support.released_data import unpack_file
+from tests.kit.certificates import Authority
 from tests.kit.cluster import free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 THROTTLE_SECONDS = float(os.environ.get("ARCHIVE_THROTTLE_SECONDS", "2"))
 EMPTY_LIST = b"<ListBucketResult></ListBucketResult>"
+CHECKSUM_REQUIRED = (
+    b"<Error><Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP header is "
+    b"required for Put Object requests with Object Lock parameters</Message></Error>"
+)
+WRONG_REGION = b"<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-west-1</Region></Error>"
 
 
 class Bucket(BaseHTTPRequestHandler):
@@ -97,6 +106,42 @@ class StoredBucket(Bucket):
         return f"<ListBucketResult>{''.join(entries)}</ListBucketResult>".encode()
 
 
+class LockedBucket(Bucket):
+    """Requires a checksum in each upload, as S3 does with Object Lock."""
+
+    def do_PUT(self):
+        if not self.headers["x-amz-checksum-sha256"]:
+            self.server.rejections += 1
+            self._respond(400, CHECKSUM_REQUIRED)
+        elif "partNumber" in self.path:
+            self._respond(200, b"")
+        else:
+            super().do_PUT()
+
+    def do_POST(self):
+        """Start or complete a multipart upload."""
+        self._respond(200, b"<Result><UploadId>1</UploadId><ETag>1</ETag></Result>")
+
+    def do_DELETE(self):
+        """Abort a multipart upload."""
+        self._respond(204, b"")
+
+
+class BucketWithoutChecksums(Bucket):
+    def do_PUT(self):
+        if self.headers["x-amz-checksum-sha256"]:
+            self._respond(400, b"<Error><Code>InvalidArgument</Code></Error>")
+        else:
+            super().do_PUT()
+
+
+class DistantBucket(Bucket):
+    """Responds with `server.response`, as a bucket in another region does."""
+
+    def do_GET(self):
+        self._respond(*self.server.response)
+
+
 @pytest.fixture
 def server(monkeypatch):
     for name in [name for name in os.environ if name.startswith("AWS_")]:
@@ -159,3 +204,66 @@ def test_upload_with_a_conflict_fails_unless_the_object_exists(server):
         archive.add("bodies", 1, io.BytesIO(b"changes"), b"")
     server.has_objects = True  # as after a retry whose first response was lost
     assert archive.add("bodies", 1, io.BytesIO(b"changes"), b"").name
+
+
+@pytest.mark.parametrize("size", [1, PART_BYTES + 1], ids=["one request", "multipart"])
+def test_bucket_with_object_lock_gets_checksums_after_the_first_rejection(server, size):
+    server.RequestHandlerClass, server.rejections = LockedBucket, 0
+    store = S3Store("s3://bucket")
+    assert store.create("object", io.BytesIO(bytes(size)))
+    rejections = server.rejections
+    check_store(store)
+    assert server.rejections == rejections > 0
+
+
+def test_store_that_rejects_checksums_gets_none(server):
+    server.RequestHandlerClass = BucketWithoutChecksums
+    assert S3Store("s3://bucket").create("object", io.BytesIO(b"changes"))
+
+
+@pytest.mark.parametrize(
+    ("response", "remedy"),
+    [((301, b""), "set AWS_REGION to"), ((400, WRONG_REGION), "set AWS_REGION=eu-west-1")],
+    ids=["redirect", "signature"],
+)
+def test_wrong_region_is_named(server, response, remedy):
+    server.RequestHandlerClass, server.response = DistantBucket, response
+    with pytest.raises(StoreFailed, match=remedy):
+        S3Store("s3://bucket").names("")
+
+
+def test_private_ca_is_trusted_only_with_aws_ca_bundle(server, tmp_path, monkeypatch):
+    files = Authority(tmp_path).server("127.0.0.1")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+
+    class TlsBucket(Bucket):
+        def setup(self):
+            self.request = context.wrap_socket(self.request, server_side=True)
+            super().setup()
+
+        def finish(self):
+            super().finish()
+            self.request.close()
+
+    server.RequestHandlerClass = TlsBucket
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://127.0.0.1:{server.server_port}")
+    with pytest.raises(StoreFailed, match="set AWS_CA_BUNDLE"):
+        S3Store("s3://bucket").names("")
+    bundle = tmp_path / "bundle.pem"
+    other = Authority(tmp_path / "other", "Other CA")
+    bundle.write_text(f"# Főtanúsítvány\n{Path(other.ca).read_text()}{Path(files.ca).read_text()}")
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(bundle))
+    assert S3Store("s3://bucket").names("") == []
+
+
+@pytest.mark.parametrize(
+    "content", [None, "", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"]
+)
+def test_unusable_ca_bundle_is_rejected(server, tmp_path, monkeypatch, content):
+    bundle = tmp_path / "bundle.pem"
+    if content is not None:
+        bundle.write_text(content)
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(bundle))
+    with pytest.raises(InvalidArchive, match="cannot use AWS_CA_BUNDLE"):
+        S3Store("s3://bucket")
