@@ -14,13 +14,15 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import replace
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO
 
 import click
 
+from kvorum import ArchiveError
+from kvorum_cli.commands.access_changes import AccessChanges, access_changes
 from kvorum_cli.commands.archive import follow, show_archive, unfollow
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
@@ -28,7 +30,7 @@ from kvorum_cli.commands.restore import Options, Restored, check_empty, restore_
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name, open_input, standard_output
 from kvorum_cli.internals import revision_hint
-from kvorum_cli.internals.archive import archived_state, is_archive
+from kvorum_cli.internals.archive import ArchivedState, archived_state, is_archive
 from kvorum_cli.new_file import guarded_write
 from kvorum_cli.settings import (
     Command,
@@ -365,7 +367,8 @@ def restore(
 
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
     affected. Run the command as the user that will run the node. FILE may be '-' for standard
-    input, or an archive of 'backup follow'.
+    input, or an archive of 'backup follow'. With --to, the command lists later revocations and
+    changes of users, as commands that repeat them.
 
     --revision-min is the lowest revision at which the new cluster may start. Revisions serve as the
     fencing tokens of locks. If two restores of FILE start at the same revision, they issue the same
@@ -396,15 +399,53 @@ def restore(
         source = _from_file(options, data)
     else:
         raise click.UsageError(f"--to requires an archive, but {file} is a single backup")
-    with exiting_on_termination(), source as (options, time), progress_bar("restoring") as show:
-        if name and initial_cluster and token:
-            restored = restore_one(options, data, name, initial_cluster, token, show)
-        else:
-            restored = restore_here(options, data, nodes or 1, base_port, show)
-    _report(restored, data, time, is_local=not name)
+    with exiting_on_termination(), source as (options, state):
+        undone = _undone_changes(state, without_users) if state else None
+        with progress_bar("restoring") as show:
+            if name and initial_cluster and token:
+                restored = restore_one(options, data, name, initial_cluster, token, show)
+            else:
+                restored = restore_here(options, data, nodes or 1, base_port, show)
+    _report(restored, data, state.time.isoformat() if state else "", undone, is_local=not name)
 
 
-def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> None:
+def _undone_changes(state: ArchivedState, without_users: bool) -> AccessChanges | None:
+    """Return the changes of access after `state`. Warn and return None if they are unreadable."""
+    try:
+        latest = state.latest_users(_warn)
+    except ArchiveError as error:
+        _warn(
+            "later revocations and changes of users cannot be listed, so repeat them from your "
+            f"audit log: {error}"
+        )
+        return None
+    return access_changes(state.users(), latest, without_users=without_users)
+
+
+def _warn(text: str) -> None:
+    write_note(f"warning: {text}")
+
+
+def _report_undone(undone: AccessChanges) -> None:
+    withdrawn = (
+        "warning: the restored cluster allows access that was withdrawn later; to withdraw it "
+        "again, run these commands before clients can connect:"
+    )
+    granted = (
+        "the restored cluster lacks access that was granted later; an intruder may have granted "
+        "it, so run only the commands that you trust:"
+    )
+    for heading, commands in ((withdrawn, undone.withdrawn), (granted, undone.granted)):
+        if commands:
+            write_note(heading)
+            write_stderr("".join(f"  {command}\n" for command in commands))
+
+
+def _report(
+    restored: Restored, data: Path, time: str, undone: AccessChanges | None, *, is_local: bool
+) -> None:
+    if undone:
+        _report_undone(undone)
     for warning in restored.warnings:
         write_note(warning)
     if settings().json:
@@ -415,7 +456,7 @@ def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> Non
                 "cluster_id": restored.cluster_id,
                 "items": restored.items,
                 "revisions": {str(group): number for group, number in restored.revisions.items()},
-                **({"time": time} if time else {}),
+                **({"time": time, "later_access": undone and asdict(undone)} if time else {}),
             }
         )
         return
@@ -428,24 +469,24 @@ def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> Non
 
 
 @contextmanager
-def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, str]]:
-    """Like `_from_archive`, for a backup file. The time is "", and `options` gets a stream only if
-    a subprocess cannot open the file by name.
+def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, ArchivedState | None]]:
+    """Like `_from_archive`, for a backup file. The state is None, and `options` gets a stream only
+    if a subprocess cannot open the file by name.
     """
     file = options.file
     # A path such as /dev/stdin or /dev/fd/3 refers to a descriptor of this process.
     if file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev"):
-        yield options, ""
+        yield options, None
         return
     with open_input(file) as opened, seekable(opened, data) as stream:
-        yield replace(options, stream=stream), ""
+        yield replace(options, stream=stream), None
 
 
 @contextmanager
 def _from_archive(
     options: Options, location: str, to: str | None, data: Path, *, is_local: bool
-) -> Iterator[tuple[Options, str]]:
-    """Yield `options` with the state at `to` as its stream, and the exact time of that state."""
+) -> Iterator[tuple[Options, ArchivedState | None]]:
+    """Yield `options` with the state at `to` as its stream, and that state."""
     point = None if to is None else Point().convert(to, None, None)
     if not is_local and isinstance(point, RelativeTime):
         raise click.UsageError("--to must be the same time on every machine, so not an age")
@@ -461,14 +502,10 @@ def _from_archive(
     check_empty(data)
     if isinstance(point, int):
         raise click.UsageError(f"with an archive, --to must be a time{revision_hint(point)}")
-
-    def warn(text: str) -> None:
-        write_note(f"warning: {text}")
-
     with ExitStack() as stack:
         with progress_bar("reading") as show:
             state = stack.enter_context(
-                archived_state(location, point, warn, scratch_near(data), show)
+                archived_state(location, point, _warn, scratch_near(data), show)
             )
         if options.revision_min is not None and options.revision_min <= state.last_revision:
             raise click.UsageError(
@@ -477,7 +514,7 @@ def _from_archive(
             )
         write_note(f"restoring from {state.source}")
         options = replace(options, stream=state.file, revision_above=state.last_revision)
-        yield options, state.time.isoformat()
+        yield options, state
 
 
 # --- Formatting and validation ---

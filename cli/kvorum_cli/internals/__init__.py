@@ -12,7 +12,7 @@ from kvorum._archive.errors import ArchiveIOError, InvalidArchive
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._kv.timeline import Timeline, key_or_prefix
-from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END
+from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END, prefix_end
 from kvorum._recipes.queues.info import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
 from kvorum._undo import removed_ttls, snapshots
@@ -31,6 +31,7 @@ __all__ = [
     "before_prepared_deletes",
     "delete_atomically",
     "has_expired",
+    "prefix_end",
     "readable_point",
     "records_ttls",
     "revision_hint",

@@ -5,9 +5,10 @@ from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.inspection import Report, inspect_archive
 from kvorum._archive.lookup import is_archive, open_archives, open_store, time_text
 from kvorum._archive.reporter import reported_location
-from kvorum._archive.state import archived_state
+from kvorum._archive.state import ArchivedState, archived_state
 
 __all__ = [
+    "ArchivedState",
     "Archiver",
     "ChangeFeed",
     "Options",

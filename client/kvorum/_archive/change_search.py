@@ -210,15 +210,6 @@ class _UserNames:
         if user in self._names or header.catalog_digest in self._read_digests:
             return
         self._read_digests.add(header.catalog_digest)
-
-        def has_same_catalog(number: int) -> bool:
-            other = self._archive.segment(number).header
-            return (other.catalog_digest, other.base) == (header.catalog_digest, header.base)
-
-        # A segment stores the catalog only if the catalog or the base has changed, so find the
-        # first segment that has the same ones as `header`.
-        numbers = range(header.base.first_segment, header.number + 1)
         with suppress(Damaged):
-            position = bisect_left(numbers, True, key=has_same_catalog)
-            catalog = self._archive.segment(numbers[position]).header.catalog
+            catalog = self._archive.catalog(header)
             self._names.update((account.number, account.name) for account in catalog.users.users)

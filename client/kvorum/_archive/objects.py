@@ -2,6 +2,7 @@
 
 import re
 import secrets
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -12,6 +13,7 @@ from typing import BinaryIO
 from kvorum._archive.segment_file import SegmentReader
 from kvorum._archive.store import Damaged, Store, StoreFailed
 from kvorum_proto.archive_pb2 import ArchiveBase, ArchiveObject, SegmentHeader
+from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
@@ -105,6 +107,19 @@ class Archive:
             with suppress(Damaged):
                 return self.segment(number)
         return None
+
+    def catalog(self, header: SegmentHeader) -> BackupHeader:
+        """Return the level, the settings and the users at the end of the segment `header`."""
+
+        def has_same_catalog(number: int) -> bool:
+            other = self.segment(number).header
+            return (other.catalog_digest, other.base) == (header.catalog_digest, header.base)
+
+        # A segment stores the catalog only if the catalog or the base has changed, so find the
+        # first segment that has the same ones as `header`.
+        numbers = range(header.base.first_segment, header.number + 1)
+        position = bisect_left(numbers, True, key=has_same_catalog)
+        return self.segment(numbers[position]).header.catalog
 
     def read_ahead(self, numbers: Iterable[int]) -> Iterator[Future[ArchiveSegment]]:
         """Yield a future for each segment in order. Up to `READ_AHEAD` are read concurrently."""

@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kvorum._archive.changes import KeyFilter
-from kvorum._archive.lookup import locate
+from kvorum._archive.lookup import Index, locate, time_text
 from kvorum._archive.merge import Merge, scratch_errors
 from kvorum._archive.objects import Show, revision_max, show_nothing
+from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.wire.backup_file import BackupReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,23 @@ class ArchivedState:
     """The cluster's id in hexadecimal."""
     last_revision: int
     """The highest revision in the whole archive."""
+    _index: Index
+
+    def users(self) -> BackupUsers:
+        """Return the users, roles and revoked certificates in `file`."""
+        header = BackupReader(self.file, self.source).header
+        self.file.seek(0)
+        return header.users
+
+    def latest_users(self, warn: Callable[[str], None]) -> BackupUsers:
+        """Return the same for the last undamaged segment, or raise `ArchiveError`."""
+        newest = self._index.newest
+        if newest.number < self._index.numbers[-1]:
+            warn(
+                f"revocations and changes of users after {time_text(newest.time_us)} cannot be "
+                "listed, because the archive is damaged; repeat them from your audit log"
+            )
+        return self._index.archive.catalog(newest).users
 
 
 @contextmanager
@@ -66,4 +85,4 @@ def archived_state(
         if isinstance(file.raw, io.FileIO):
             file.raw.name = f"{location} at {time.isoformat()}"  # for error messages
         last_revision = revision_max(index.newest)
-        yield ArchivedState(file, time, archive.location, archive.cluster, last_revision)
+        yield ArchivedState(file, time, archive.location, archive.cluster, last_revision, index)
