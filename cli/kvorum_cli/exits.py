@@ -14,6 +14,7 @@ from kvorum import (
     Compacted,
     Conflict,
     DeadlineExceeded,
+    DiskFull,
     KeyNotFound,
     KvorumError,
     LeaseLost,
@@ -24,7 +25,7 @@ from kvorum import (
     Unavailable,
     UnknownOutcome,
 )
-from kvorum_cli.internals import ArchiveIOError, InvalidArchive
+from kvorum_cli.internals import COMPACTION_WARNING, ArchiveIOError, InvalidArchive
 
 DIED_BY_SIGNAL = 128
 """Added to a signal number to form the exit code, as in a shell."""
@@ -87,6 +88,8 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
     match error:
         case ArchiveError():
             return stop_for_archive(error)
+        case DiskFull() if "; delete keys" in line:  # the node's remedy includes a compaction
+            return Stop(Exit.UNAVAILABLE, f"{line}; {COMPACTION_WARNING}")
         case Unavailable() | DeadlineExceeded():
             # TLS errors and most specific errors, such as those of a backup, include a remedy.
             is_tls_error = " TLS" in line or "certificate" in line

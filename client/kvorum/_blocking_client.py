@@ -183,6 +183,7 @@ class Client(Blocking[AsyncClient]):
     replace_member = blocking(AsyncClient.replace_member)
     promote_member = blocking(AsyncClient.promote_member)
     remove_member = blocking(AsyncClient.remove_member)
+    cancel_join = blocking(AsyncClient.cancel_join)
     drain_member = blocking(AsyncClient.drain_member)
     move_member = blocking(AsyncClient.move_member)
     limits = blocking(AsyncClient.limits)

@@ -203,6 +203,7 @@ groups:
           description: >-
             Free space is below disk_reserve_bytes. If this affects a quorum of nodes, writes are
             rejected. Free some space, or delete keys and run 'kvorum compact --keep 1 --reclaim'.
+            Deleting discards the history, so if you need 'kvorum revert', free other space.
           manual: docs/operate/troubleshooting.md#the-disk-is-full
       - alert: KvorumDiskHung
         expr: kvorum_check{check="sync"} == 0
@@ -239,8 +240,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has exceeded its storage quota"
           description: >-
-            The partitions that this node leads reject writes that add data. Delete keys and run
-            'kvorum compact --keep 1 --reclaim', or raise storage_quota_bytes.
+            The partitions that this node leads reject writes that add data. Raise
+            storage_quota_bytes, or delete keys and run 'kvorum compact --keep 1 --reclaim'.
+            Compaction discards the history, so if you need 'kvorum revert', raise the quota.
           manual: docs/operate/disk-space.md#storage-quota
       - alert: KvorumQuotaFilling
         expr: kvorum_storage_used_bytes / (kvorum_storage_quota_bytes > 0) > 0.8

@@ -29,7 +29,7 @@ from kvorum_cli.settings import (
     show_help_without_subcommand,
     tls_paths,
 )
-from kvorum_cli.views.output import write_json, write_line, write_stderr
+from kvorum_cli.views.output import write_json, write_line, write_note, write_stderr
 from kvorum_cli.views.table import (
     MemberView,
     console,
@@ -195,6 +195,18 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
     call(run, name)
 
 
+@member.command(cls=Command, examples="kvorum member cancel n4")
+@click.argument("name")
+def cancel(name: str) -> None:
+    """Cancel a pending addition or replacement.
+
+    NAME is the new node; stop it first if it is running. The member that it was to replace stays.
+    If NAME has joined or was cancelled already, the command changes nothing and exits with 5.
+    """
+    call(lambda client: client.cancel_join(name), name)
+    _print_result({"cancelled": name}, f"{name} is no longer expected to join")
+
+
 @member.command(cls=Command, examples="kvorum member promote n5")
 @click.argument("name")
 @wait_option
@@ -221,7 +233,8 @@ def remove(name: str, wait: bool) -> None:
     automatically, and its data directory cannot rejoin the cluster.
 
     After 'kvorum member replace', NAME may refer to both a member and its replacement. If the
-    replacement has not joined yet, this command cancels the replacement and keeps the member.
+    replacement has not joined yet, this command cancels the replacement and keeps the member, and a
+    second run removes the member. To cancel, use 'kvorum member cancel'.
     """
 
     async def run(client: AsyncClient) -> None:
@@ -234,12 +247,17 @@ def remove(name: str, wait: bool) -> None:
                 Exit.REFUSED,
                 f"cannot remove {name}: both a member and the new node that will replace it have "
                 f"this name; raise the cluster's feature level from {membership.level} to at least "
-                f"{EXPECTED_FIRST_LEVEL} with 'kvorum cluster level', then run this command once "
-                "to cancel the replacement, or twice to remove the member too",
+                f"{EXPECTED_FIRST_LEVEL} with 'kvorum cluster level', then cancel the replacement "
+                f"with 'kvorum member cancel {as_typed(name)}'",
             )
         await client.remove_member(name)
         if is_expected:
             _print_result({"removed": name}, f"{name} is no longer expected to join")
+            if is_member:
+                write_note(
+                    f"warning: only the replacement was cancelled; {name} is still a member, and "
+                    "running this command again removes it"
+                )
             return
         _print_result({"removed": name}, f"{name} will be removed")
         if wait:
@@ -351,7 +369,8 @@ async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Me
     if name in expected_members:
         raise Stop(
             Exit.REFUSED,
-            f"node {name} was added to the cluster but has not joined yet; start it, or remove it",
+            f"node {name} was added to the cluster but has not joined yet; start it, or run "
+            f"'kvorum member cancel {as_typed(name)}'",
         )
     names = sorted(present)
     close_matches = difflib.get_close_matches(name, names, n=2, cutoff=0.5)

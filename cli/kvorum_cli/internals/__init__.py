@@ -9,6 +9,7 @@ from datetime import datetime
 
 from kvorum import AsyncClient, ClusterStatus, Lock
 from kvorum._archive.errors import ArchiveIOError, InvalidArchive
+from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._kv.timeline import Timeline, key_or_prefix
@@ -21,6 +22,7 @@ from kvorum._undo.sources import revision_hint
 
 __all__ = [
     "CATALOG_GROUP",
+    "COMPACTION_WARNING",
     "FIRST_KEY",
     "REQUEST_BYTES_CEILING",
     "TO_THE_END",

@@ -41,7 +41,7 @@ def archives_of(cluster: ClusterStatus) -> tuple[ArchiveStatus, ...]:
         (status.applied, node)
         for node in cluster.nodes
         for status in node.groups
-        if status.group == CATALOG_GROUP
+        if status.group == CATALOG_GROUP and not status.rebuilding
     ]
     if not replicas:
         return ()

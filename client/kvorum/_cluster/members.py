@@ -18,6 +18,7 @@ from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
 from kvorum._types import Duration, Member, Membership
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
+from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
 
 NAME = "the name of the member"
 
@@ -154,7 +155,8 @@ class MemberMethods(KeyValue):
 
         Removal is permanent: the node's data directory can never rejoin this cluster. If a
         replacement with the same name has not joined yet, the call only cancels that replacement
-        (from feature level 2 on).
+        (from feature level 2 on), and a second call removes the member. Use `cancel_join` to
+        cancel.
 
         Args:
             name: The name of the node.
@@ -179,6 +181,34 @@ class MemberMethods(KeyValue):
         cancels = any(node.name == name for node in membership.expected)
         is_member = any(member.name == name for member in membership.members)
         await _change(self._caller, submission, timeout, may_resend=not (cancels and is_member))
+
+    async def cancel_join(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Cancel `add_member` or `replace_member` for a node that has not joined yet.
+
+        The member that the node was to replace stays. Unlike `remove_member`, this method is safe
+        to call again. Stop the new node first, and do not cancel from two clients concurrently: if
+        the join completes or is cancelled during the call, the member named `name` is removed.
+
+        Args:
+            name: The name of the new node.
+            timeout: The deadline for each request, in seconds.
+
+        Raises:
+            InvalidRequest: No node with this name is expected to join, or a member has the same
+                name and the cluster is below feature level 2. Nothing was changed.
+            UnknownOutcome: The response was lost, so the join may have been cancelled.
+
+        Example::
+
+            await kv.replace_member("n3")
+            await kv.cancel_join("n3")
+            assert (await kv.membership()).expected == ()
+        """
+        submission = Submission()
+        submission.remove_member.name = name = as_text(name, NAME)
+        _check_cancellable(await _query_members(self._caller, MEMBERSHIP, timeout), name)
+        # The catalog has one command for both purposes, so a second copy could remove a member.
+        await _change(self._caller, submission, timeout, may_resend=False)
 
     async def drain_member(
         self, name: str, *, undo: bool = False, timeout: Duration | None = None
@@ -361,6 +391,24 @@ class MemberMethods(KeyValue):
         cluster_id = self._caller.dispatcher.cluster_id
         await _status.transfer_leadership(
             self._caller.environment.dial, addresses, group, target, seconds, cluster_id
+        )
+
+
+def _check_cancellable(membership: Membership, name: str) -> None:
+    expected = [node.name for node in membership.expected]
+    if name not in expected:
+        hint = "it may have joined or been cancelled already"
+        if expected:
+            hint = f"the expected nodes are {', '.join(expected)}"
+        raise InvalidRequest(
+            f"no node named {name!r} is expected to join, so nothing was changed; {hint}"
+        )
+    is_member = any(member.name == name for member in membership.members)
+    if is_member and membership.level < EXPECTED_FIRST_LEVEL:
+        raise InvalidRequest(
+            f"cancelling a replacement with the member's name requires feature level "
+            f"{EXPECTED_FIRST_LEVEL}; upgrade all nodes, then run 'kvorum cluster level "
+            f"{EXPECTED_FIRST_LEVEL}'"
         )
 
 

@@ -31,6 +31,10 @@ default.
 """
 FREE_BYTES_MIN = 1 << 30
 SEVERITIES = ("critical", "warning", "note")
+COMPACTION_WARNING = (
+    "deleting keys and compacting can discard the history; if you need 'kvorum revert', raise the "
+    "quota or add disk space instead"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +68,7 @@ def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
         *_of_members(cluster, can_replace),
         *_of_groups(cluster, can_replace),
         *(problem for node in cluster.nodes for problem in _of_node(node, cluster.nodes)),
+        *_of_quarantines(cluster),
         *_of_connections(cluster.nodes),
         *limit_problems(cluster),
         *archive_problems(cluster),
@@ -133,7 +138,9 @@ def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
     """Return the members by identity, according to the newest replica of the catalog."""
 
     def catalog_index(node: NodeStatus) -> int:
-        applied = (replica.applied for replica in node.groups if replica.group == CATALOG_GROUP)
+        # A node that is rebuilding its catalog reports its applied index, but no members.
+        replicas = (replica for replica in node.groups if not replica.rebuilding)
+        applied = (replica.applied for replica in replicas if replica.group == CATALOG_GROUP)
         return max(applied, default=0)
 
     newest = max(cluster.nodes, key=catalog_index, default=None)
@@ -296,7 +303,8 @@ def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]
         severity: Severity = (
             "warning" if alarm.startswith(("disk full", "disk slow")) else "critical"
         )
-        yield Problem(severity, f"{node.name}: {alarm}", "")
+        remedy = COMPACTION_WARNING if "kvorum compact" in alarm else ""
+        yield Problem(severity, f"{node.name}: {alarm}", remedy)
     if node.disk_free_bytes < FREE_BYTES_MIN:
         free = f"{node.disk_free_bytes / (1 << 20):,.0f} MiB of disk space left"
         if node.log_free_bytes >= FREE_BYTES_MIN:
@@ -323,6 +331,57 @@ def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]
             f"{node.name} is {entries:,} entries behind in {_partitions(groups)}",
             "it catches up automatically unless its disk is too slow for the load",
         )
+
+
+def _of_quarantines(cluster: ClusterStatus) -> Iterator[Problem]:
+    """Yield a warning for each member that may lack the space for a state that it awaits, and state
+    whether its quarantined data may be deleted. The status does not show whether such data exists.
+    """
+    members = members_of(cluster)
+    state_bytes = max((node.state_bytes for node in cluster.nodes), default=0)
+    for node in cluster.nodes:
+        # A node that lost its log has rejoined with empty replicas, which are not `rebuilding`.
+        awaited = [replica.group for replica in node.groups if not _has_state(replica)]
+        is_full = any(alarm.startswith("disk full") for alarm in node.alarms)
+        is_short = is_full or node.disk_free_bytes < state_bytes + FREE_BYTES_MIN
+        # Until a node has rejoined, its quarantine keeps it from bootstrapping a new cluster.
+        if not (awaited and is_short and node.identity in members):
+            continue
+        remedy = (
+            f"it is safe to delete any quarantine-* directories of {node.name}, because a quorum "
+            "has an intact state of every group"
+        )
+        if at_risk := _groups_without_intact_quorum(cluster):
+            remedy = (
+                f"keep any quarantine-* directories of {node.name}, because no quorum has an "
+                f"intact state of {_partitions(at_risk)}; move them to another disk, or enlarge "
+                "this one"
+            )
+        yield Problem(
+            "warning",
+            f"{node.name} may lack the disk space to receive the state of {_partitions(awaited)}",
+            remedy,
+        )
+
+
+def _has_state(replica: GroupStatus) -> bool:
+    return replica.applied > 0 and not replica.rebuilding
+
+
+def _groups_without_intact_quorum(cluster: ClusterStatus) -> list[int]:
+    """Return the groups that lack a leader or a quorum with a state, or whose states differ."""
+    groups = _missing_partitions(cluster)
+    for group, voters, leader in _voters(cluster):
+        # Count by identity, because a replacement can have the name of the voter that it replaces.
+        holders = {
+            node.identity
+            for node in cluster.nodes
+            if any(replica.group == group and _has_state(replica) for replica in node.groups)
+        }
+        seats = leader.replicas if leader and not leader.differs else ()
+        if sum(seat.role == "voter" and seat.identity in holders for seat in seats) < voters.needed:
+            groups.append(group)
+    return sorted(groups)
 
 
 def _of_connections(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:

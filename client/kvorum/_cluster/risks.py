@@ -6,6 +6,7 @@
 from collections.abc import Iterator
 
 from kvorum._cluster.archives import archives_of
+from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, Problem
 from kvorum_proto.amounts import human_size
@@ -176,8 +177,8 @@ def _of_storage_quotas(nodes: list[NodeStatus]) -> Iterator[Problem]:
                 "warning",
                 f"{node.name} uses {used / quota:.0%} of its storage quota of {quota:,} bytes; "
                 "at 100% it rejects writes",
-                "delete keys and run 'kvorum compact --keep N --reclaim', or raise "
-                "storage_quota_bytes",
+                "raise storage_quota_bytes, or delete keys and run 'kvorum compact --keep N "
+                f"--reclaim'; {COMPACTION_WARNING}",
             )
     if len({node.storage_quota_bytes for node in nodes}) > 1:
         listed = ", ".join(f"{node.name} has {node.storage_quota_bytes:,}" for node in nodes)

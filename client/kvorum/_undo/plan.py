@@ -134,6 +134,7 @@ class Revert:
     # Older pickles lack these attributes.
     source: str | None = None
     expiring = 0
+    _is_from_history = False
 
     def __init__(self, caller: Caller, point: int | datetime) -> None:
         self.restored = self.changed = self.deleted = self.skipped = 0

@@ -194,6 +194,7 @@ class RevertMethods(KeyValue):
                 if before is not None:
                     point = await preceding(timeline, point)
                 plan = Revert(self._caller, point)
+                plan._is_from_history = True
                 # `before` names a change, so it follows the order of the history. An age does not.
                 with_prepared = before is None or isinstance(point, RelativeTime)
                 wanted = await past(timeline, point, with_prepared=with_prepared)
@@ -249,6 +250,8 @@ class RevertMethods(KeyValue):
             RevertConflict: Keys were changed after the preview, and nothing was written.
             PartlyReverted: Keys were changed after the preview, and the others were written.
             UnknownOutcome: Some of the keys may have been written.
+            DiskFull: The cluster lacks space. A compaction would discard the earlier state, so
+                raise the quota or add disk space instead.
             InvalidRequest: `plan` was made in another cluster or namespace.
 
         Example::
@@ -272,6 +275,8 @@ class RevertMethods(KeyValue):
                 with close_as_error(self._caller):
                     conflicts += await self._write_batch(rows, is_atomic, timeout)
             except KvorumError as error:
+                if isinstance(error, DiskFull) and plan._is_from_history:
+                    _advise_against_compaction(error)
                 if not handled:
                     raise
                 problem = f"{handled - len(conflicts)} of {plan.writes} keys were reverted"
@@ -368,6 +373,15 @@ class RevertMethods(KeyValue):
             if ttl := clocks[group].ttl_until(row.deadline):
                 ttls[row.key] = ttl
         return ttls
+
+
+def _advise_against_compaction(error: DiskFull) -> None:
+    """Replace the node's remedy, which is to delete keys and compact."""
+    shortage = str(error).partition("; delete keys")[0]
+    error.args = (
+        f"{shortage}; do not compact or delete keys yet, because that can discard the history "
+        "that this revert needs; raise storage_quota_bytes or add disk space, then revert again",
+    )
 
 
 def _without_expired(rows: list[Row], ttls: dict[bytes, float]) -> list[Row]:

@@ -24,7 +24,7 @@ SEVERAL_URLS = kvorum_failure(
 REPLACEMENT_PENDING = kvorum_failure(
     Status.FAILED_PRECONDITION,
     "a node with the same name is expected to replace this member; cancel the replacement with "
-    "'kvorum member remove NAME' first",
+    "'kvorum member cancel NAME' first",
 )
 
 

@@ -4,12 +4,13 @@ import asyncio
 
 import pytest
 
-from kvorum import UnknownOutcome
+from kvorum import InvalidRequest, UnknownOutcome
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.world.scheduler import SECOND
 
 
-def test_cancellation_with_a_lost_response_keeps_the_member():
+@pytest.mark.parametrize("method", ["remove_member", "cancel_join"])
+def test_cancellation_with_a_lost_response_keeps_the_member(method):
     with quiet_cluster(nodes=3) as setup:
         nodes = setup.cluster.nodes
 
@@ -20,7 +21,7 @@ def test_cancellation_with_a_lost_response_keeps_the_member():
                 await kv.replace_member(follower.name)
                 for node in nodes:
                     node.sync_delay = SECOND // 5
-                removal = asyncio.create_task(kv.remove_member(follower.name))
+                removal = asyncio.create_task(getattr(kv, method)(follower.name))
                 await asyncio.sleep(0.1)  # the command is in the log, but not yet committed
                 for node in nodes:
                     setup.cluster.network.cut(node.number, process.endpoint)
@@ -29,6 +30,8 @@ def test_cancellation_with_a_lost_response_keeps_the_member():
                 with pytest.raises(UnknownOutcome, match="remove_member was sent"):
                     await removal
                 await asyncio.sleep(5)
+                with pytest.raises(InvalidRequest, match="nothing was changed"):
+                    await kv.cancel_join(follower.name)
                 membership = await kv.membership()
                 assert membership.expected == ()
                 assert [member.leaving for member in membership.members] == [False] * 3

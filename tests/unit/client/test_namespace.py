@@ -187,7 +187,7 @@ CLUSTER_WIDE = {
     *("close", "endpoints", "status", "cluster_status", "compare_states", "backup", "compact"),
     "reclaim_space",
     *("members", "membership", "add_member", "replace_member", "promote_member", "remove_member"),
-    *("set_replicas", "limits", "raise_limits"),
+    *("cancel_join", "set_replicas", "limits", "raise_limits"),
     *("drain_member", "move_member", "raise_level", "transfer_leadership", "partitions"),
     *("accounts", "add_user", "remove_user", "set_password", "add_role", "remove_role"),
     *(

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum import ClusterStatus, NodeStatus, Partition, ReplicaStatus
+from kvorum import ArchiveStatus, ClusterStatus, NodeStatus, Partition, ReplicaStatus
 from kvorum._cluster.problems import fault_tolerance_of, problems_of
 from tests.unit.client.status_setup import group, node
 
@@ -140,3 +140,77 @@ def test_partition_without_a_responding_replica_is_critical() -> None:
     nodes = [node(identity, partitions=table) for identity in (1, 2, 3)]
     assert failures_of(*nodes) is None
     assert messages_of(*nodes)[0].startswith("critical: no responding node holds partition 2")
+
+
+def quarantine_advice(*nodes: NodeStatus) -> list[str]:
+    problems = problems_of(ClusterStatus(nodes, ()))
+    return [problem.remedy for problem in problems if "quarantine-*" in problem.remedy]
+
+
+def rebuilding(identity: int, **fields: object) -> NodeStatus:
+    groups = (group(0, "follower"), group(1, "follower", rebuilding=True))
+    return node(identity, groups=groups, **fields)
+
+
+FULL = {"alarms": ("disk full: writes are refused",)}
+EMPTY_LEARNER = replace(group(1, "learner"), applied=0)
+
+
+@pytest.mark.parametrize(
+    "third",
+    [
+        pytest.param(rebuilding(3, **FULL), id="disk full"),
+        pytest.param(rebuilding(3, disk_free_bytes=40 << 30), id="no space for a second state"),
+        pytest.param(node(3, groups=(EMPTY_LEARNER,), **FULL), id="rejoined without its log"),
+    ],
+)
+def test_quarantine_may_be_deleted_if_a_quorum_has_the_state(third: NodeStatus) -> None:
+    (advice,) = quarantine_advice(node(1, state_bytes=60 << 30), node(2), third)
+    assert advice.startswith("it is safe to delete any quarantine-* directories of n3")
+
+
+@pytest.mark.parametrize(
+    "others",
+    [
+        pytest.param([node(1)], id="peer down"),
+        pytest.param([node(1), rebuilding(2)], id="peer rebuilding"),
+        pytest.param([node(1, groups=node(2).groups), node(2)], id="no leader"),
+        pytest.param(
+            [node(1, groups=(group(0, "leader"), group(1, "leader", differs=True))), node(2)],
+            id="states differ",
+        ),
+        pytest.param(
+            [node(1, partitions=(Partition(2, 0, 1, "", ()),)), node(2)], id="partition missing"
+        ),
+    ],
+)
+def test_quarantine_must_be_kept_without_an_intact_quorum(others: list[NodeStatus]) -> None:
+    (advice,) = quarantine_advice(*others, rebuilding(3, **FULL))
+    assert advice.startswith("keep any quarantine-* directories of n3")
+
+
+@pytest.mark.parametrize(
+    "third",
+    [
+        pytest.param(rebuilding(3), id="enough space"),
+        pytest.param(node(3, **FULL), id="intact"),
+        pytest.param(node(4, groups=(EMPTY_LEARNER,), **FULL), id="not a member"),
+    ],
+)
+def test_quarantine_is_not_mentioned_unless_a_member_lacks_space_for_a_state(
+    third: NodeStatus,
+) -> None:
+    assert quarantine_advice(node(1), node(2), third) == []
+
+
+def test_members_and_archives_are_not_taken_from_a_rebuilding_catalog() -> None:
+    first = node(3, groups=(group(0, "follower", rebuilding=True),), members=(), **FULL)
+    assert len(quarantine_advice(first, node(1), node(2))) == 1
+    leader = node(1, archives=(ArchiveStatus("/a", 1.0, 10.0, damage="lost"),))
+    assert "warning: the continuous backup to /a is damaged: lost" in messages_of(first, leader)
+
+
+def test_advice_to_compact_warns_about_the_history() -> None:
+    alarm = "storage quota exceeded: delete keys and run 'kvorum compact --keep 1 --reclaim'"
+    (problem,) = problems_of(ClusterStatus((node(1, alarms=(alarm,)), node(2), node(3)), ()))
+    assert "if you need 'kvorum revert', raise the quota" in problem.remedy
