@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 from weakref import ref
 
 from kvorum._core.results import PUT, TXN, Decoder
@@ -219,10 +219,18 @@ async def contend(
     put.lease = lease
     put.sequential = True
     try:
-        contender, _ = await send_grant(leases, prefix, batch, lease, ttl_ms)
+        contender, _, _ = await send_grant(leases, prefix, batch, lease, ttl_ms)
     except DeadlineExceeded as error:  # the application would take it for the end of its wait
         raise _not_registered(error) from error
     return contender
+
+
+class Granted(NamedTuple):
+    contender: Contender
+    results: list[Result]
+    """The results that precede the grant."""
+    depth: int
+    """The number of failed txns around the one that has succeeded."""
 
 
 async def send_grant(
@@ -233,11 +241,10 @@ async def send_grant(
     ttl_ms: int,
     undo: Callable[[], None] | None = None,
     decoder: Decoder[TxnResult] = TXN,
-) -> tuple[Contender, list[Result]]:
+) -> Granted:
     """Send a txn that ends with the grant of `lease` and a put under `prefix`.
 
-    The failure branch may be another such txn. Start renewing the lease, and return the contender
-    and the results that precede the grant.
+    The failure branch may be another such txn. Start renewing the lease.
 
     After a failure or cancellation, call `undo` and revoke the lease if the txn may have been
     applied. An unknown outcome is raised as `Unavailable`.
@@ -266,13 +273,16 @@ async def send_grant(
     finally:
         connections.registrations.discard(registration)
         registration.set_result(None)
+    depth = 0
     while not response.succeeded:  # find the nested txn that has succeeded
         if not response.results:
             raise NotEmpty
         response = response.results[0].txn
+        depth += 1
     *seen, _, written = response.results
     keep = partial(leases.keep, group, lease, ttl=ttl_ms / 1000, since=since)
-    return Contender(leases, written.put, [result.range for result in seen], keep), seen
+    contender = Contender(leases, written.put, [result.range for result in seen], keep)
+    return Granted(contender, seen, depth)
 
 
 def _not_registered(error: Exception) -> Unavailable:

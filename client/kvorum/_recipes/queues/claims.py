@@ -28,7 +28,7 @@ from kvorum._errors import (
 from kvorum._kv.jobs import Completion
 from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.contender import Contender, NotEmpty, contend, send_grant, while_held
+from kvorum._recipes.contender import Contender, Granted, NotEmpty, contend, send_grant, while_held
 from kvorum._recipes.mirror import mirrored, read_state, until_deleted
 from kvorum._recipes.queues.keys import DIGITS, WATCHERS, Keys, match
 from kvorum._recipes.queues.schedule import FIRST_READ_SHARE
@@ -62,6 +62,8 @@ class Taken(NamedTuple):
     value: bytes
     deliveries: int
     completion: Completion
+    has_payload: bool
+    """False if the key of the payload is lost. `value` is then empty."""
 
 
 class Claims:
@@ -114,7 +116,7 @@ class Claims:
         candidates = jobs[:CANDIDATES] if may_chain else jobs[:1]
         undo = partial(self._withdraw, candidates, lease)
 
-        def send(worker: bytes, decoder: _Decoder) -> Awaitable[tuple[Contender, list[Result]]]:
+        def send(worker: bytes, decoder: _Decoder) -> Awaitable[Granted]:
             batch = CommandBatch()
             txn = None
             for job in candidates:
@@ -127,7 +129,7 @@ class Claims:
 
         timer.pause()
         try:
-            holder, results = await self._send_with_name(send)
+            holder, results, depth = await self._send_with_name(send)
         except (NotEmpty, LimitExceeded):
             # Other consumers were faster, or the nested claims exceed the cluster's limits on the
             # size of a txn. A registered consumer sends one claim at a time.
@@ -135,7 +137,7 @@ class Claims:
         except (DeadlineExceeded, Locked):
             timer.begin()  # a stalled transaction must not suspend the caller's timeout
             return None
-        return self._taken(holder, holder.token, results)
+        return self._taken(holder, holder.token, candidates[depth], results)
 
     async def _take_in_turn(
         self, timer: TakeTimer, report_position: Callable[[int], None]
@@ -238,7 +240,7 @@ class Claims:
             raise
         if not result.succeeded:
             return None
-        return self._taken(contender, result.revision, result.results)
+        return self._taken(contender, result.revision, job, result.results)
 
     async def _send_with_name(self, send: Callable[[bytes, _Decoder], Awaitable[T]]) -> T:
         """Call `send` with the value of the claim's key, which names this worker if possible."""
@@ -317,10 +319,12 @@ class Claims:
         increment.key, increment.by = keys.deliveries + job, 1
         txn.success.add().range.key = keys.payload + job
 
-    def _taken(self, contender: Contender, token: int, results: Sequence[Result]) -> Taken:
+    def _taken(
+        self, contender: Contender, token: int, job: bytes, results: Sequence[Result]
+    ) -> Taken:
         """Decode the `results` of a successful claim."""
         deliveries = results[0].increment.value
-        payload = results[1].range.items[0]
-        job = payload.key.removeprefix(self._keys.payload)
+        payloads = results[1].range.items
+        value = payloads[0].value if payloads else b""
         completion = Completion(self._keys.of_running(job))
-        return Taken(contender, token, job, payload.value, deliveries, completion)
+        return Taken(contender, token, job, value, deliveries, completion, bool(payloads))

@@ -19,7 +19,7 @@ from kvorum._io.tracing import traced
 from kvorum._operations import Delete, Increment, Operation, as_timeout, write_operation
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.queues.claims import Claims, Taken
-from kvorum._recipes.queues.failure import encode_failure, text_of
+from kvorum._recipes.queues.failure import PAYLOAD_LOST, encode_failure, text_of
 from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.queues.schedule import leader_time_ms
 from kvorum._recipes.queues.timer import TakeTimer
@@ -82,7 +82,7 @@ class Deliveries:
             )
 
     async def take(self, timeout: Duration | None, stop: Stop | None) -> Taken:
-        """Wait for a job that has a delivery left, and claim it."""
+        """Wait for a job that has its payload and a delivery left, and claim it."""
         caller = self.client.caller
         policy = self._policy
         seconds = None if timeout is None else as_timeout(timeout)
@@ -96,7 +96,7 @@ class Deliveries:
                     continue
                 # A consumer that crashes cannot apply `deliveries_max`, so the next claim checks
                 # the limit too.
-                if not 0 < policy.deliveries_max < taken.deliveries:
+                if taken.has_payload and not 0 < policy.deliveries_max < taken.deliveries:
                     break
                 await self._give_up(taken)
         if policy.is_set:
@@ -116,12 +116,22 @@ class Deliveries:
         return taken
 
     async def _give_up(self, taken: Taken) -> None:
-        """Mark a job as failed, because this claim exceeds `deliveries_max`."""
+        """Mark a job as failed, because its payload is lost or it exceeds `deliveries_max`."""
+        caller = self.client.caller
         uncount = Increment(self.keys.deliveries + taken.job, -1)
         try:
-            now_ms = await leader_time_ms(self.client.caller, self.keys, None)
-            # The job has failed in another worker, whose name was deleted with its claim.
-            failure = encode_failure(UNFINISHED, None, now_ms)
+            if taken.has_payload:
+                now_ms = await leader_time_ms(caller, self.keys, None)
+                # The job has failed in another worker, whose name was deleted with its claim.
+                failure = encode_failure(UNFINISHED, None, now_ms)
+            else:
+                # This record has no time, because the time of the loss is unknown.
+                failure = PAYLOAD_LOST.encode()
+                caller.environment.log.warning(
+                    "job %d of the queue %s has lost its payload, and is marked as failed",
+                    int(taken.job, 16),
+                    self.name,
+                )
             await self._end(taken, [*self.keys.fail(taken.job, failure), uncount])
         except (DeadlineExceeded, UnknownOutcome):
             pass  # the next claim tries again, and reports an outage as `Unavailable`

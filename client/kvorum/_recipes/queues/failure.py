@@ -13,6 +13,9 @@ from typing import NamedTuple
 RECORD_BYTES_MAX = 1000
 """Over its storage quota, a node accepts only small values in the txns that move a job."""
 
+PAYLOAD_LOST = "the job's payload is lost; remove the job"
+STATE_LOST = "the job's state is lost, so it is not delivered; retry or remove the job by its id"
+
 _RECORD = re.compile(r"(.*)\n\(failed at (\d{4}-[-\dT:.]+\+00:00)(?: on (.+))?\)", re.DOTALL)
 
 

@@ -33,9 +33,10 @@ class JobInfo:
     Attributes:
         id: The id that `Queue.put` returned.
         state: "waiting", "running", "delayed" or "failed".
-        value: The job's payload.
+        value: The job's payload, or empty if that is lost.
         deliveries: The number of deliveries so far that count toward `deliveries_max`.
-        error: The last error of a delayed or failed job, or None.
+        error: The last error of a delayed or failed job, or None. If the job has lost its payload
+            or its state, this names the loss.
         due: When a delayed job is due, in Unix seconds, or None.
         lease: The id of the lease with which a consumer holds a running job, or 0.
         worker: The host and process that hold a running job, or in which `error` was raised. None

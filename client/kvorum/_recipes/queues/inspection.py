@@ -17,7 +17,7 @@ from kvorum._io.caller import Pending
 from kvorum._kv.reading import allow_staleness
 from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.queues.failure import decode_failure
+from kvorum._recipes.queues.failure import PAYLOAD_LOST, STATE_LOST, decode_failure
 from kvorum._recipes.queues.info import JobInfo, JobState, QueueCounts, QueueInfo
 from kvorum._recipes.queues.keys import DIGITS, Keys, digits_of
 from kvorum._types import Duration, Item, ScanResult
@@ -37,6 +37,25 @@ not be the oldest, because a retried job enters the line again at its former pos
 class Age(NamedTuple):
     seconds: float | None = None
     is_older: bool = False
+
+
+class _JobItems(NamedTuple):
+    """The keys of one job, in the order of `Keys.stored`, and its claim."""
+
+    payload: Item | None
+    in_line: Item | None
+    delayed: Item | None
+    failed: Item | None
+    counter: Item | None
+    claim: Item | None
+
+    @property
+    def has_state(self) -> bool:
+        return bool(self.in_line or self.delayed or self.failed)
+
+    @property
+    def is_incomplete(self) -> bool:
+        return any(self) and not (self.payload and self.has_state)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,23 +172,30 @@ class Inspection:
         Each page is a new read, so a slow caller cannot run into a compaction.
         """
         keys = self.keys
-        prefix = {
-            None: keys.payload,
-            "waiting": keys.job,
-            "running": keys.held,
-            "delayed": keys.delayed,
-            "failed": keys.failed,
+        prefixes = {
+            None: keys.stored,  # a job may have lost any of its keys
+            "waiting": (keys.job,),
+            "running": (keys.held,),
+            "delayed": (keys.delayed,),
+            "failed": (keys.failed,),
         }[state]
-        read = Range(key=prefix, range_end=prefix_end(prefix), limit=page_size, keys_only=True)
-        while True:
-            (page,) = await self._read([read])
-            jobs = [item.key[-DIGITS:] for item in page.items]
-            yield await self._unclaimed(jobs) if state == "waiting" and jobs else jobs
-            if not page.more:
-                return
-            read.key = page.next_key
+        start, end = b"", b"f" * DIGITS
+        while start < end:
+            pages = await self._read(
+                Range(key=prefix + start, range_end=prefix + end, limit=page_size, keys_only=True)
+                for prefix in prefixes
+            )
             # A job's id is the revision that added it, so the first page sets the end of the range.
-            read.range_end = min(read.range_end, prefix + digits_of(page.revision + 1))
+            end = min(end, digits_of(max(page.revision for page in pages) + 1))
+            found = sorted({item.key[-DIGITS:] for page in pages for item in page.items})
+            unread = [
+                page.next_key.removeprefix(prefix)
+                for prefix, page in zip(prefixes, pages, strict=True)
+                if page.more
+            ]
+            start = min([end, *unread, *found[page_size:]])
+            jobs = [job for job in found if job < start]
+            yield await self._unclaimed(jobs) if state == "waiting" and jobs else jobs
 
     async def _unclaimed(self, jobs: list[bytes]) -> list[bytes]:
         """Return `jobs` without the running ones, which a transaction may have locked."""
@@ -181,50 +207,61 @@ class Inspection:
 
     async def describe(self, jobs: list[bytes]) -> list[JobInfo]:
         """Return the details of those `jobs` that are still in the queue."""
-        keys = self.keys
-        prefixes = keys.payload, keys.deliveries, keys.held, keys.delayed, keys.failed
-        pages = await self._read(Range(key=prefix + job) for job in jobs for prefix in prefixes)
-        items = {item.key: item for page in pages for item in page.items}
-        described = {
-            job: _job_info(job, payload, *(items.get(prefix + job) for prefix in prefixes[1:]))
-            for job in jobs
-            if (payload := items.get(keys.payload + job))
+        found = await self._items(jobs)
+        # The keys are read separately, so a job also seems incomplete while it changes its state.
+        # A key is lost only if a second read has the same result.
+        suspects = [job for job in jobs if found[job].is_incomplete]
+        while suspects:
+            again = await self._items(suspects)
+            suspects = [
+                job for job in again if again[job].is_incomplete and again[job] != found[job]
+            ]
+            found |= again
+        described = {job: _job_info(job, items) for job, items in found.items() if any(items)}
+        claims = {
+            job: claim
+            for job, info in described.items()
+            if info.state == "running" and (claim := found[job].claim)
         }
-        running = [job for job, info in described.items() if info.state == "running"]
-        if running and (clock := await self._clock()):
-            ages = await self._ages([items[keys.held + job] for job in running], clock)
-            for job, age in zip(running, ages, strict=True):
+        if claims and (clock := await self._clock()):
+            ages = await self._ages(list(claims.values()), clock)
+            for job, age in zip(claims, ages, strict=True):
                 described[job] = replace(described[job], age=age.seconds, is_older=age.is_older)
         return list(described.values())
 
+    async def _items(self, jobs: list[bytes]) -> dict[bytes, _JobItems]:
+        prefixes = *self.keys.stored, self.keys.held
+        pages = await self._read(Range(key=prefix + job) for job in jobs for prefix in prefixes)
+        items = {item.key: item for page in pages for item in page.items}
+        return {job: _JobItems(*(items.get(prefix + job) for prefix in prefixes)) for job in jobs}
 
-def _job_info(
-    job: bytes,
-    payload: Item,
-    counter: Item | None,
-    claim: Item | None,
-    delayed: Item | None,
-    failed: Item | None,
-) -> JobInfo:
+
+def _job_info(job: bytes, items: _JobItems) -> JobInfo:
     state: JobState = "waiting"
     record = b""
     due = None
     lease = 0
     holder = None
-    if failed is not None:
+    if items.failed is not None:
         state = "failed"
-        record = failed.value
-    elif delayed is not None:
+        record = items.failed.value
+    elif items.delayed is not None:
         state = "delayed"
-        record = delayed.value[DIGITS:]
-        due = int(delayed.value[:DIGITS], 16) / 1000
-    elif claim is not None:
+        record = items.delayed.value[DIGITS:]
+        due = int(items.delayed.value[:DIGITS], 16) / 1000
+    elif items.claim is not None:
         state = "running"
-        lease = claim.lease
-        holder = claim.value.decode(errors="replace")
-    deliveries = 0 if counter is None else int(counter.value)
+        lease = items.claim.lease
+        holder = items.claim.value.decode(errors="replace")
+    elif not items.has_state:
+        state = "failed"
+        record = STATE_LOST.encode()
+    deliveries = 0 if items.counter is None else int(items.counter.value)
     error, worker, failed_at = decode_failure(record)
+    value = b""
+    if items.payload is None:
+        error = PAYLOAD_LOST
+    else:
+        value = items.payload.value
     worker = holder or worker
-    return JobInfo(
-        int(job, 16), state, payload.value, deliveries, error, due, lease, worker, failed_at
-    )
+    return JobInfo(int(job, 16), state, value, deliveries, error, due, lease, worker, failed_at)

@@ -13,6 +13,9 @@ deliveries/<job>      Stores the job's delivery count.
 Every take reads the range `line/`, so delayed and failed jobs are stored elsewhere. The first two
 kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
 
+Each job has a payload and one *state key*: `line/job/`, `line_delayed/` or `failed/`. The salvage
+of a corrupt state can lose any key, so one key of a job does not imply that the others exist.
+
 A job in the line has only the keys that it had in release 0.5, so a consumer of that release can
 finish the job. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
 """
@@ -52,6 +55,11 @@ class Keys:
         """The range with one key for each waiting, running or delayed job."""
         # No key sorts between `line/job/` and `line_delayed/`, so one range covers both prefixes.
         return self.job, RecipeKey(prefix_end(self.delayed))
+
+    @property
+    def stored(self) -> tuple[RecipeKey, ...]:
+        """The prefixes of the keys that end with a job's id and have no lease."""
+        return self.payload, self.job, self.delayed, self.failed, self.deliveries
 
     def appends(self, value: bytes, due_ms: int | None) -> list[wire.Put]:
         """Return the puts that add a job, the payload first.

@@ -318,7 +318,9 @@ class Queue:
         if job_id is None:
             return await repair.change_all("failed", repair.revive)
         job = _digits_of_id(job_id)
-        return int(await repair.revive(job) or await repair.hasten(job))
+        return int(
+            await repair.revive(job) or await repair.hasten(job) or await repair.reinstate(job)
+        )
 
     async def clear(self, state: JobState | None = None, *, timeout: Duration | None = None) -> int:
         """Delete the jobs that are in the queue when the call starts, each as in `remove`.

@@ -14,7 +14,7 @@ from kvorum._operations import Compare, Delete, Field, Get, Operation, RecipeKey
 from kvorum._recipes.queues.info import JobState
 from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.keys import DIGITS
-from kvorum._types import Item
+from kvorum._types import DeleteResult, Item
 from kvorum_proto.command_pb2 import CommandBatch
 
 CHANGED_PAGE_JOBS = 256
@@ -27,7 +27,7 @@ class Repair(Inspection):
         """Delete `job` if it is in `state` (None matches any). Return whether it was deleted."""
         keys = self.keys
         deletes = [Delete(key) for key in (*keys.of_running(job), keys.failed + job)]
-        is_in_state = self._conditions(job, state)
+        is_in_state = [] if state is None else self._conditions(job, state)
         # The name of a delayed job's key under `later/` contains its due time, which is not known
         # yet. The first txn assumes that the job is not delayed, and otherwise reads the due time.
         delayed: Item | None = None
@@ -43,10 +43,11 @@ class Repair(Inspection):
                 timeout=self.timeout,
             )
             if result.succeeded:
-                claim = result.results[0]
+                claim, *deletions = result.results
                 if isinstance(claim, Item):
                     await self._revoke(claim.lease)
-                return True
+                # The job may have lost some of its keys, so any one shows that it existed.
+                return any(isinstance(one, DeleteResult) and one.deleted for one in deletions)
             (found,) = result.results
             delayed = found if isinstance(found, Item) else None
             if revision == (0 if delayed is None else delayed.mod_revision):
@@ -61,14 +62,12 @@ class Repair(Inspection):
         with suppress(KvorumError):
             await self.client.caller.command_on(self.keys.job, batch, LEASE_REVOKE, self.timeout)
 
-    def _conditions(self, job: bytes, state: JobState | None) -> list[Compare]:
+    def _conditions(self, job: bytes, state: JobState) -> list[Compare]:
         def exists(prefix: RecipeKey) -> Compare:
             return Field("version", prefix + job) > 0
 
         keys = self.keys
         match state:
-            case None:
-                return [exists(keys.payload)]
             case "waiting":
                 return [exists(keys.job), Field("version", keys.held + job) == 0]
             case "running":
@@ -85,6 +84,20 @@ class Repair(Inspection):
         """Move a failed `job` to the line. Return whether the job was moved."""
         result = await self.client.txn(
             when=self._conditions(job, "failed"), then=self.keys.revive(job), timeout=self.timeout
+        )
+        return result.succeeded
+
+    async def reinstate(self, job: bytes) -> bool:
+        """Move a `job` without a state key to the line. Return whether the job was moved."""
+        keys = self.keys
+        state_keys = keys.job + job, keys.delayed + job, keys.failed + job
+        result = await self.client.txn(
+            when=[
+                Field("version", keys.payload + job) > 0,
+                *(Field("version", key) == 0 for key in state_keys),
+            ],
+            then=keys.revive(job),
+            timeout=self.timeout,
         )
         return result.succeeded
 
