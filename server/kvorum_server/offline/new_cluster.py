@@ -8,34 +8,35 @@ corrupt or lost, or ``--also`` names the directories of other nodes, ``salvage.p
 the best state and log.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvorum_proto.command_pb2 import (
-    COMMITTED,
     PENDING,
     CommandBatch,
     MemberInfo,
     RaiseLevel,
+    RecordArchive,
     RecoverCluster,
     SkipRevisions,
     Submission,
-    TransactionInfo,
 )
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
+from kvorum_server.offline.partition_ends import archive_lines, end_lines, end_time_us
 from kvorum_server.offline.replay import replayed_catalog, replayed_partition
 from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import stopped_node, write_records
+from kvorum_server.offline.torn_transactions import PartitionTransactions, torn_transactions
 from kvorum_server.offline.verify import state_of, verify
 from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import (
     ClusterRecovered,
     EntriesAppended,
@@ -56,8 +57,6 @@ from kvorum_server.types import (
     NodeId,
 )
 
-TRANSACTIONS_SHOWN_MAX = 20
-
 
 @dataclass(frozen=True, slots=True)
 class SurvivorState:
@@ -74,6 +73,9 @@ class SurvivorState:
     """The old cluster's feature level."""
     held: Mapping[GroupId, RecoveredReplica]
     recreated: Mapping[GroupId, RecoveredReplica]
+    ends_us: Mapping[GroupId, int]
+    """The Unix time of the last write of each partition in ``held``, or 0 if it is unknown."""
+    archives: Sequence[RecordArchive]
     transactions: Sequence[str]
     """One warning for each transaction that may lose its outcome or some of its writes."""
     revision: int
@@ -179,14 +181,17 @@ def _inspect_survivor(
     first_space = 1 + max(
         [*engine.spaces(), *(replica.space for replica in check.replicas.values())]
     )
-    partitions = {
-        group: replayed_partition(engine, old, replica)
-        for group, replica in held.items()
-        if group != CATALOG_GROUP
-    }
-    transactions = {
-        group: partition.unfinished_transactions() for group, partition in partitions.items()
-    }
+    revision = 0
+    ends_us = {}
+    partitions = {}
+    for group, replica in held.items():
+        if group != CATALOG_GROUP:
+            rows = Overlay(engine)
+            partition = replayed_partition(rows, old, replica)
+            revision = max(revision, partition.status().revision)
+            ends_us[group] = end_time_us(engine, replica)
+            unfinished = partition.unfinished_transactions()
+            partitions[group] = PartitionTransactions(replica, rows, unfinished, ends_us[group])
     recreated = {
         group: _empty_replica(
             group,
@@ -194,7 +199,7 @@ def _inspect_survivor(
             survivor.identity,
             space,
             write_quorum=old.write_quorum,
-            stamp=_time_after_pending_deadlines(group, transactions),
+            stamp=_time_after_pending_deadlines(group, partitions.values()),
         )
         for space, group in enumerate(missing, first_space)
     }
@@ -202,9 +207,18 @@ def _inspect_survivor(
     survivor.leaving_since = 0
     survivor.supported_level = FEATURE_LEVEL
     others = [member.name for member in members.values()]
-    torn = list(_torn_transactions(transactions, missing))
-    revision = max((partition.status().revision for partition in partitions.values()), default=0)
-    return SurvivorState(survivor, others, level, held, recreated, torn, revision, unreadable)
+    return SurvivorState(
+        survivor=survivor,
+        others=others,
+        level=level,
+        held=held,
+        recreated=recreated,
+        ends_us=ends_us,
+        archives=list(machine.archives.by_location.values()),
+        transactions=torn_transactions(partitions, missing),
+        revision=revision,
+        unreadable=unreadable,
+    )
 
 
 def _has_joined(replica: RecoveredReplica) -> bool:
@@ -214,7 +228,7 @@ def _has_joined(replica: RecoveredReplica) -> bool:
 
 
 def _time_after_pending_deadlines(
-    group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
+    group: GroupId, partitions: Iterable[PartitionTransactions]
 ) -> int:
     """Return the log time at which the empty replacement of the lost `group` starts.
 
@@ -225,47 +239,12 @@ def _time_after_pending_deadlines(
     return max(
         (
             info.transaction.not_after + 1
-            for known in transactions.values()
-            for info in known
+            for partition in partitions
+            for info in partition.unfinished
             if info.outcome == PENDING and info.transaction.primary == group
         ),
         default=0,
     )
-
-
-def _torn_transactions(
-    found: Mapping[GroupId, Sequence[TransactionInfo]], lost: Collection[GroupId]
-) -> Iterator[str]:
-    """Yield a warning for each transaction that may lose its outcome or some of its writes.
-
-    `found` has the transactions of each surviving partition.
-    """
-    waiting = {
-        (group, info.transaction.number)
-        for group, transactions in found.items()
-        for info in transactions
-        if info.outcome == PENDING
-    }
-    for group, transactions in found.items():
-        for info in transactions:
-            identity = info.transaction
-            name = text_of(identity)
-            if info.outcome == PENDING and identity.primary in lost:
-                yield (
-                    f"transaction {name}: its outcome was lost with group {identity.primary}; its "
-                    f"writes in group {group} are discarded, unless another group has recorded "
-                    "the commit"
-                )
-            elif info.outcome == COMMITTED:
-                # `participants` are the groups that have not confirmed the commit. A group that
-                # still has its part prepared will apply that part. For any other group, this node's
-                # replica may never have received the part.
-                for other in info.participants:
-                    if other in lost or (other, identity.number) not in waiting:
-                        yield (
-                            f"transaction {name}: it was committed, but its writes in group "
-                            f"{other} may be lost"
-                        )
 
 
 def _empty_replica(
@@ -425,9 +404,13 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
     """Return the data loss warning that the operator must confirm."""
     own = survivor_state.survivor.name
     other_names = ", ".join(sorted(survivor_state.others)) or "none"
-    torn = list(survivor_state.transactions[:TRANSACTIONS_SHOWN_MAX])
-    if len(survivor_state.transactions) > len(torn):
-        torn.append(f"and {len(survivor_state.transactions) - len(torn)} transactions more")
+    # This list can be long, so it precedes the paragraphs that must stay visible at the prompt.
+    torn = [
+        "",
+        "THESE TRANSACTIONS MAY BE INCOMPLETE:",
+        *(f"  {line}" for line in survivor_state.transactions),
+        f"Total: {len(survivor_state.transactions)}. Repair their keys after the recovery.",
+    ]
     unreadable = [
         "",
         "UNREADABLE DATA IS LOST:",
@@ -444,6 +427,7 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
             "",
             f"old cluster: {old.cluster_id.hex()}",
             f"its other nodes: {other_names}",
+            *(torn if survivor_state.transactions else ()),
             "",
             "ACKNOWLEDGED WRITES MAY BE LOST if only the other nodes stored them:",
             *(
@@ -455,8 +439,9 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
                 f"  group {group}: EVERYTHING; it has no replica here and is recreated empty"
                 for group in survivor_state.recreated
             ),
-            *(f"  {line}" for line in torn),
             *(unreadable if survivor_state.unreadable else ()),
+            *end_lines(survivor_state.ends_us),
+            *archive_lines(old.cluster_id, survivor_state.archives),
             *(upgrade if survivor_state.level < FEATURE_LEVEL else ()),
             "",
             f"NEVER START THE OTHER NODES AGAIN with their data ({other_names}): they would "

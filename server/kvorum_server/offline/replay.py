@@ -23,13 +23,6 @@ def replayed_catalog(
     return _catalog(Overlay(engine), bootstrap, replica)
 
 
-def replayed_partition(
-    engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica
-) -> KvMachine:
-    """Return a partition after all entries of `replica`, including the uncommitted ones."""
-    return _partition(Overlay(engine), bootstrap, replica)
-
-
 def rows_at(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica, index: int) -> Overlay:
     """Return the rows of `replica` after the entry `index`, with any sweep completed."""
     overlay = Overlay(engine)
@@ -37,7 +30,7 @@ def rows_at(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica, ind
     if replica.group == CATALOG_GROUP:
         _catalog(overlay, bootstrap, shortened)
     else:
-        _partition(overlay, bootstrap, shortened)
+        replayed_partition(overlay, bootstrap, shortened)
     return overlay
 
 
@@ -49,7 +42,10 @@ def _catalog(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica) 
     return machine
 
 
-def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica) -> KvMachine:
+def replayed_partition(
+    overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica
+) -> KvMachine:
+    """Apply all entries of `replica` to `overlay`, including the uncommitted ones."""
     partitions = bootstrap.partitions
     machine = KvMachine(
         space=replica.space,

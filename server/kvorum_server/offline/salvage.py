@@ -15,13 +15,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from google.protobuf.message import Message
-
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.cluster_limits import LIMITS_ROW
 from kvorum_server.config import Config
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.holes import Hole, moved, readable_rows
+from kvorum_server.offline.key_names import commands_of, key_names
 from kvorum_server.offline.key_rebuild import rebuild_keys, rebuild_ttls
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
 from kvorum_server.offline.partial_state import PartialState, Row, touches
@@ -29,7 +28,6 @@ from kvorum_server.offline.replay import rows_at
 from kvorum_server.offline.report import Findings
 from kvorum_server.offline.row_check import RowCheck
 from kvorum_server.offline.stopped_node import read_only_log, write_records
-from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import (
     STATE_DIRECTORY,
     lost_spaces,
@@ -64,14 +62,12 @@ from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import HIDDEN, RENEWED, SWEEP, DamagedRows, MetaRow, Table
 from kvorum_server.storage.state_files import mirrored_with_repairs, mirrored_without
-from kvorum_server.types import CATALOG_GROUP, EntryKind, GroupId, HardState, SnapshotMeta
+from kvorum_server.types import CATALOG_GROUP, GroupId, HardState, SnapshotMeta
 
 REMEDY = (
     "nothing was changed; name other nodes' directories with --also, choose another surviving "
     "node, or restore a backup; run `kvorum-server verify` for details"
 )
-
-KEYS_SHOWN_MAX = 20
 
 _STAGING_DIRECTORY = "salvage.tmp"
 _REPLACED = "`kvorum-server recover` has replaced this state"
@@ -174,16 +170,6 @@ def _with_earlier_entries(log: RecoveredReplica, logs: list[RecoveredReplica]) -
                 skipped={**other.skipped, **log.skipped},
             )
     return log
-
-
-def _keys_in(message: Message) -> Iterator[bytes]:
-    """Yield every key that the command `message` names."""
-    for field, value in message.ListFields():
-        if field.name == "key" and isinstance(value, bytes):
-            yield value
-        elif field.message_type is not None:
-            for part in [value] if isinstance(value, Message) else value:
-                yield from _keys_in(part)
 
 
 def _copies_in(data: Path, check: LogCheck, stack: ExitStack, unopened: list[str]) -> list[_Copy]:
@@ -362,17 +348,8 @@ class Salvage:
         history can have a different result than in the old cluster. That shifts all later
         revisions, so later commands that compare the revisions of other keys can fail too.
         """
-        keys: set[bytes] = set()
-        for entry in replica.entries[replica.checkpoint_index - replica.log_start[0] :]:
-            if entry.kind is EntryKind.COMMANDS:
-                for command in parse_batch(entry.payload):
-                    keys.update(_keys_in(command))
-        names = [repr(key.decode(errors="backslashreplace")) for key in sorted(keys)]
-        if len(names) > KEYS_SHOWN_MAX + 1:  # a summary of one key would be longer than the key
-            rest = names[KEYS_SHOWN_MAX:]
-            names[KEYS_SHOWN_MAX:] = [f"and {len(rest)} more keys from {rest[0]} to {rest[-1]}"]
-        if names:
-            shown = ", ".join(names)
+        unapplied = replica.entries[replica.checkpoint_index - replica.log_start[0] :]
+        if shown := key_names(commands_of(unapplied)):
             self.losses.append(f"group {replica.group}: possibly the latest writes to {shown}")
 
     def install(self, disk: FileDisk) -> list[Record]:

@@ -324,7 +324,7 @@ def test_salvage_of_an_intact_state_keeps_its_revision_and_leaves_no_file(single
     with stopped_node(node.data) as (_, check):
         bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
         with salvaged(node.data, check, bootstrap, []) as salvage:
-            partition = replayed_partition(salvage.engine, bootstrap, check.replicas[1])
+            partition = replayed_partition(Overlay(salvage.engine), bootstrap, check.replicas[1])
             assert (salvage.losses, partition.status().revision > len(KEYS)) == ([], True)
     assert set(node.data.rglob("*")) == before
 

@@ -5,6 +5,7 @@ import pytest
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.offline.replay import replayed_partition
 from kvorum_server.offline.stopped_node import stopped_node
+from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import EntrySkipped, entry_checksum
 from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.multigroup.manager_setup import GROUP, put
@@ -18,5 +19,5 @@ def test_replay_skips_only_the_entry_with_the_marked_checksum(tmp_path, marked, 
     survivor(tmp_path, LOG, more=[EntrySkipped(GROUP, 2, 2, entry_checksum(marked))])
     with stopped_node(tmp_path) as (_, check):
         bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
-        machine = replayed_partition(MemoryEngine(), bootstrap, check.replicas[GROUP])
+        machine = replayed_partition(Overlay(MemoryEngine()), bootstrap, check.replicas[GROUP])
     assert machine.status().revision == revision
