@@ -5,12 +5,13 @@ know what the other nodes acknowledged. This tool makes the survivor the only vo
 by appending a configuration entry in a new term. On its next start, the node elects itself and
 commits its whole log. Writes that only the lost nodes had are lost. If the survivor's state is
 corrupt or lost, or ``--also`` names the directories of other nodes, ``salvage.py`` first assembles
-the best state and log.
+the best state and log. If the survivor's log is corrupt or lost, ``log_rebuild.py`` replaces it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from kvorum_proto.command_pb2 import (
@@ -29,12 +30,14 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
+from kvorum_server.offline.log_rebuild import usable_log
 from kvorum_server.offline.partition_ends import archive_lines, end_lines, end_time_us
 from kvorum_server.offline.replay import replayed_catalog, replayed_partition
 from kvorum_server.offline.salvage import salvaged
-from kvorum_server.offline.stopped_node import stopped_node, write_records
+from kvorum_server.offline.stopped_node import locked_log, write_records
 from kvorum_server.offline.torn_transactions import PartitionTransactions, torn_transactions
 from kvorum_server.offline.verify import state_of, verify
+from kvorum_server.storage.data_directory import has_database, has_log, quarantines
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import (
@@ -81,7 +84,7 @@ class SurvivorState:
     revision: int
     """The highest revision among the partitions that this node has a replica of."""
     unreadable: Sequence[str]
-    """One line for each part of the state that the salvage could not read."""
+    """One line for each part of the state or the log that is unreadable."""
 
 
 def force_new_cluster(
@@ -102,29 +105,27 @@ def force_new_cluster(
     operator must type the old cluster id to proceed.
 
     `donors` are the data directories of other nodes, which supply the rows, entries and groups that
-    this node cannot read or does not have. Rows that no directory can supply are given up only with
-    `may_lose_rows`.
+    this node cannot read or does not have. Rows that no directory can supply, and a corrupt or
+    missing log, are given up only with `may_lose_rows`.
 
     Raise ToolError if the operator does not confirm or the directory is unsuitable, or StorageError
     if the storage fails.
     """
-    report = verify(data, lambda what, done, count: None)
-    with stopped_node(data) as (disk, check), ExitStack() as stack:
-        state = check.reading.state
-        if state.bootstrap is None:
-            raise ToolError(
-                f"the node in {data} belongs to no cluster yet, so there is nothing to recover; "
-                "start it normally"
-            )
-        old = Bootstrap.FromString(state.bootstrap)
+    # `verify` also rejects a directory that has neither a log nor a database.
+    is_only_state = has_database(data) and not has_log(data)
+    is_clean = not is_only_state and verify(data, lambda what, done, count: None).is_clean
+    with locked_log(data) as disk, ExitStack() as stack:
+        check, rebuilt_log = usable_log(data, disk)
+        old = _bootstrap_of(data, check)
         salvage = None
         has_lost_state = any(replica.state_lost for replica in check.replicas.values())
-        if report.is_clean and not has_lost_state and not donors:
+        if is_clean and not has_lost_state and not donors and rebuilt_log is None:
             engine = stack.enter_context(state_of(data))
         else:
             salvage = stack.enter_context(salvaged(data, check, old, donors))
             engine = salvage.engine
-        losses = salvage.losses if salvage else []
+        losses = list(rebuilt_log.losses()) if rebuilt_log else []
+        losses += salvage.losses if salvage else []
         if losses and not may_lose_rows:
             raise ToolError(
                 f"some data is unreadable: {'; '.join(losses)}; nothing was changed; name other "
@@ -137,14 +138,21 @@ def force_new_cluster(
                 f"the confirmation {confirmation.strip()!r} is not the id of the cluster; "
                 "nothing was changed"
             )
-        records = salvage.install(disk) if salvage else []
+        records: list[Record] = []
+        if salvage is not None:
+            # A rebuilt log does not exist yet, so all its records are written together below.
+            append = records.extend if rebuilt_log else partial(write_records, disk)
+            records.extend(salvage.install(append))
         records += _replacement_records(survivor_state.recreated, check)
         # `revision` comes from a clock, which may be behind the clock of an earlier recovery. The
         # stored revisions can therefore be higher.
         revision = revision_after(survivor_state.revision, revision)
         replicas = {**survivor_state.held, **survivor_state.recreated}
         records += recovery(old, survivor_state.survivor, replicas, new_cluster_id, revision)
-        write_records(disk, records)
+        if rebuilt_log is None:
+            write_records(disk, records)
+        else:
+            rebuilt_log.install(disk, records)
         write_lost_nodes(data, survivor_state.others)
     return (
         f"this node is the first one of the new cluster {new_cluster_id.hex()}; start it with its "
@@ -154,6 +162,21 @@ def force_new_cluster(
 
 
 # --- Inspecting the survivor ---
+
+
+def _bootstrap_of(data: Path, check: LogCheck) -> Bootstrap:
+    """Return the bootstrap record in `check`. Raise ToolError if there is none."""
+    if check.reading.state.bootstrap is not None:
+        return Bootstrap.FromString(check.reading.state.bootstrap)
+    if found := quarantines(data):
+        raise ToolError(
+            f"the node in {data} has quarantined its data; to recover from that data, rename "
+            f"{data}, move its {found[-1].name} to {data}, and run this command again"
+        )
+    raise ToolError(
+        f"the node in {data} belongs to no cluster yet, so there is nothing to recover; "
+        "start it normally"
+    )
 
 
 def _inspect_survivor(

@@ -6,9 +6,9 @@ The command has two operations:
 - Create a new cluster from this node after most other nodes are permanently lost (see
   ``new_cluster.py``).
 
-Both operations reject a corrupt log, change nothing until all checks have passed, and take effect
-with a single atomic write. Before that write, the second operation may have to replace the node's
-database with a salvaged one (``salvage.py``).
+Both operations change nothing until all checks have passed, and take effect with a single atomic
+write. The second operation may also have to replace the node's database with a salvaged one
+(``salvage.py``), and a corrupt log with a derived one (``log_rebuild.py``).
 """
 
 import re
@@ -116,7 +116,7 @@ def _parse_arguments(arguments: Sequence[str]) -> Namespace:
     options.add_argument(
         "--accept-loss",
         action="store_true",
-        help="With --yes: give up the keys that are unreadable in every directory.",
+        help="With --yes: give up the keys and log entries that are unreadable in every directory.",
     )
     given = options.parse_args(arguments)
     if given.skip_entry is not None and (given.also or given.accept_loss):

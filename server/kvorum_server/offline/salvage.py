@@ -9,7 +9,7 @@ replayed instead. The result is built in a temporary database, and nothing else 
 """
 
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -23,22 +23,27 @@ from kvorum_server.offline.holes import Hole, moved, readable_rows
 from kvorum_server.offline.key_names import commands_of, key_names
 from kvorum_server.offline.key_rebuild import rebuild_keys, rebuild_ttls
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
+from kvorum_server.offline.log_rebuild import usable_log
 from kvorum_server.offline.partial_state import PartialState, Row, touches
 from kvorum_server.offline.replay import rows_at
 from kvorum_server.offline.report import Findings
 from kvorum_server.offline.row_check import RowCheck
-from kvorum_server.offline.stopped_node import read_only_log, write_records
+from kvorum_server.offline.stopped_node import check_log_directory
+from kvorum_server.offline.stored_groups import UNKNOWN_CLUSTER_ID
 from kvorum_server.storage.data_directory import (
+    LOG_DIRECTORY,
     STATE_DIRECTORY,
+    has_log,
     lost_spaces,
     make_state_directory,
     quarantine_state,
+    quarantines,
     recorded_corruption,
     state_quarantines,
 )
 from kvorum_server.storage.engine import SPACE_BYTES, Engine, RowSource, space_prefix
 from kvorum_server.storage.errors import EarlierDamage, EngineDamage
-from kvorum_server.storage.filedisk import FileDisk
+from kvorum_server.storage.filedisk import ReadOnlyDisk
 from kvorum_server.storage.lost_state import (
     has_whole_log,
     is_in_log,
@@ -112,15 +117,9 @@ def salvaged(
         for donor in dict.fromkeys(path.resolve() for path in donors):
             if donor == data.resolve():
                 continue  # already locked and read
-            try:
-                log = stack.enter_context(read_only_log(donor))
-            except ToolError as error:
-                raise ToolError(f"cannot use --also {donor}, so omit it: {error}") from None
-            donor_bootstrap = Bootstrap.FromString(log.reading.state.bootstrap or b"")
-            if donor_bootstrap.cluster_id != bootstrap.cluster_id:
-                raise ToolError(f"{donor} belongs to another cluster than {data}; check --also")
-            copies += _copies_in(donor, log, stack, unopened)
-            logs += log.replicas.values()
+            for directory, log in _donor_logs(donor, bootstrap, stack).items():
+                copies += _copies_in(directory, log, stack, unopened)
+                logs += log.replicas.values()
         staging = data / _STAGING_DIRECTORY
         if staging.exists():  # left by a killed salvage, because `data` is locked
             shutil.rmtree(staging)
@@ -143,6 +142,38 @@ def salvaged(
         if salvage.losses:
             salvage.losses += unopened
         yield salvage
+
+
+def _donor_logs(donor: Path, bootstrap: Bootstrap, stack: ExitStack) -> dict[Path, LogCheck]:
+    """Lock `donor`, and return its current and quarantined logs of the cluster, by data directory.
+
+    Raise ToolError if it has none.
+    """
+    if bootstrap.cluster_id == UNKNOWN_CLUSTER_ID:
+        raise ToolError(
+            f"cannot use --also {donor}, because --data has lost the id of its cluster; omit "
+            f"--also, or use {donor} as --data"
+        )
+    check_log_directory(donor)
+    logs = {}
+    problem = "it belongs to no cluster"
+    for directory in (donor, *filter(has_log, quarantines(donor))):
+        disk = stack.enter_context(closing(ReadOnlyDisk(directory / LOG_DIRECTORY)))
+        try:
+            log, _ = usable_log(directory, disk)
+        except ToolError as error:
+            problem = str(error)
+            continue
+        cluster_id = Bootstrap.FromString(log.reading.state.bootstrap or b"").cluster_id
+        if cluster_id == bootstrap.cluster_id:
+            logs[directory] = log
+        elif cluster_id == UNKNOWN_CLUSTER_ID:
+            problem = "it has lost the id of its cluster"
+        elif cluster_id:
+            problem = "it belongs to another cluster than --data"
+    if not logs:
+        raise ToolError(f"cannot use --also {donor}, so omit it: {problem}")
+    return logs
 
 
 def _recency(log: RecoveredReplica) -> tuple[int, int]:
@@ -352,10 +383,11 @@ class Salvage:
         if shown := key_names(commands_of(unapplied)):
             self.losses.append(f"group {replica.group}: possibly the latest writes to {shown}")
 
-    def install(self, disk: FileDisk) -> list[Record]:
+    def install(self, append: Callable[[Sequence[Record]], None]) -> list[Record]:
         """Move the states into the node's database, and return the records that activate them.
 
-        Until the records are written, the salvage can be repeated from the quarantined database.
+        `append` adds records to the node's log. Until the returned records are written, the salvage
+        can be repeated from the quarantined database.
         """
         replicas = self._check.replicas.values()
         state = self._data / STATE_DIRECTORY
@@ -365,7 +397,7 @@ class Salvage:
         # This must follow the quarantine. A starting node deletes the rows of lost states from its
         # current database, so in the other order, a crash here could destroy the only copy.
         if self._own_replicas:
-            write_records(disk, [StateLost(own.group, own.replica) for own in self._own_replicas])
+            append([StateLost(own.group, own.replica) for own in self._own_replicas])
         make_state_directory(self._data, self._check.reading.state.identity)
         with closing(RocksEngine(state, Config())) as engine:
             for replica in replicas:

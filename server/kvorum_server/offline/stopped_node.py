@@ -1,7 +1,7 @@
 """Reads and atomically appends to the log of a stopped node, for the recovery tools.
 
 The log is locked so that no node can start while a tool runs. It is read to the end before anything
-is written, and a corrupt log is rejected unchanged.
+is written, and nothing is appended to a corrupt log.
 """
 
 import os
@@ -13,7 +13,7 @@ from kvorum_server.config import ConfigError
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import Findings
-from kvorum_server.storage.data_directory import LOG_DIRECTORY
+from kvorum_server.storage.data_directory import LOG_DIRECTORY, STATE_DIRECTORY
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DiskTooFull
 from kvorum_server.storage.filedisk import FileDisk, ReadOnlyDisk
@@ -28,46 +28,53 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
 
     Raise ToolError if the log is corrupt, or ConfigError if there is none.
     """
-    with closing(FileDisk(_log_directory(data))) as disk, _keeping_owner(data):
-        yield disk, _intact_log(disk)
+    check_log_directory(data)
+    with locked_log(data) as disk:
+        check = checked_log(disk)
+        if check.findings.kept:
+            raise ToolError(
+                f"the write-ahead log is corrupt: {check.findings.kept[0].line()}; nothing was "
+                "changed; run `kvorum-server verify` for details, then use another node or restore "
+                "a backup"
+            )
+        if not check.files:
+            raise never_started(disk)
+        yield disk, check
 
 
 @contextmanager
-def read_only_log(data: Path) -> Iterator[LogCheck]:
-    """Like ``stopped_node``, but yield only the contents. `data` need not be writable."""
-    with closing(ReadOnlyDisk(_log_directory(data))) as disk:
-        yield _intact_log(disk)
+def locked_log(data: Path) -> Iterator[FileDisk]:
+    """Lock the log directory of the stopped node in `data`, and create it if it is missing."""
+    with _keeping_owner(data), closing(FileDisk(data / LOG_DIRECTORY)) as disk:
+        yield disk
 
 
-def _log_directory(data: Path) -> Path:
+def check_log_directory(data: Path) -> None:
     if not (data / LOG_DIRECTORY).is_dir():
         raise ConfigError(f"{data} is not the data directory of a node: it has no {LOG_DIRECTORY}/")
-    return data / LOG_DIRECTORY
 
 
-def _intact_log(disk: FileDisk | ReadOnlyDisk) -> LogCheck:
-    findings = Findings()
-    check = LogCheck(findings, [])
+def never_started(disk: FileDisk | ReadOnlyDisk) -> ConfigError:
+    return ConfigError(
+        f"{disk.path} contains no write-ahead log files, so no node was ever started with this "
+        "directory; check --data"
+    )
+
+
+def checked_log(disk: FileDisk | ReadOnlyDisk) -> LogCheck:
+    """Read the log in `disk`. Any corruption is in the ``findings`` of the result."""
+    check = LogCheck(Findings(), [])
     check.run(disk, lambda done, count: None)
     for file in check.files:
         file.file.close()
-    if findings.kept:
-        raise ToolError(
-            f"the write-ahead log is corrupt: {findings.kept[0].line()}; nothing was changed; "
-            "run `kvorum-server verify` for details, then use another node or restore a backup"
-        )
-    if not check.files:
-        raise ConfigError(
-            f"{disk.path} contains no write-ahead log files, so no node was ever started with "
-            "this directory; check --data"
-        )
     return check
 
 
 @contextmanager
 def _keeping_owner(data: Path) -> Iterator[None]:
-    """Give the files that root creates in `data` to the owner of the log, who runs the node."""
-    owner = (data / LOG_DIRECTORY).stat()
+    """Give the files that root creates in `data` to the user that runs the node."""
+    parts = data / LOG_DIRECTORY, data / STATE_DIRECTORY, data
+    owner = next(filter(Path.exists, parts)).stat()
     if os.geteuid() != 0 or owner.st_uid == 0:
         yield
         return

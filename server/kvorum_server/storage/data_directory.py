@@ -148,16 +148,28 @@ def _make_private(data: Path) -> None:
                 path.chmod(mode & ~0o077)
 
 
+def has_log(data: Path) -> bool:
+    log = data / LOG_DIRECTORY
+    return log.is_dir() and any(map(_is_log, log.iterdir()))
+
+
+def has_database(data: Path) -> bool:
+    """Return whether `data` has a current or a quarantined RocksDB database."""
+    return (data / STATE_DIRECTORY / ENGINE_FILE).exists() or bool(state_quarantines(data))
+
+
 def _check_log_exists(data: Path) -> None:
     """Raise IncompleteDirectory if `data` has a database but no log, as with an unmounted disk."""
     log = data / LOG_DIRECTORY
     state = data / STATE_DIRECTORY
     # A node never leaves RocksDB files without a log. It creates the log first, and quarantine()
     # moves the RocksDB files away before it moves the log.
-    if (state / ENGINE_FILE).exists() and not (log.is_dir() and any(map(_is_log, log.iterdir()))):
+    if (state / ENGINE_FILE).exists() and not has_log(data):
         raise IncompleteDirectory(
             f"the data directory is incomplete: {state} holds the state of a node, but {log} has "
-            "no write-ahead log"
+            "no write-ahead log",
+            "give this node an empty --data directory and run `kvorum member replace`, or on the "
+            "only node run `kvorum-server recover --force-new-cluster`",
         )
 
 
@@ -181,6 +193,13 @@ def check_owner(data: Path, identity: NodeId) -> None:
             f"the data directory mixes two nodes: {state} is the state of node {owner}, but "
             f"{data / LOG_DIRECTORY} is the log of node {identity:016x}"
         )
+
+
+def state_owner(data: Path) -> NodeId:
+    """Return the identity of the node that has written the database in `data`, or 0."""
+    directories = data / STATE_DIRECTORY, *state_quarantines(data)
+    owners = (_owner(directory / IDENTITY_FILE) for directory in directories)
+    return int(next(filter(None, owners), "0"), 16)
 
 
 def _owner(path: Path) -> str:
@@ -313,6 +332,17 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
             _move(data, part, target)
     assert (target / LOG_DIRECTORY).exists(), "the log was not moved into quarantine"
     return target
+
+
+def copy_log_to_quarantine(data: Path, problem: str) -> None:
+    """Durably copy the log's files into a quarantine directory. Raise OSError if that fails."""
+    target = _quarantine_path(data)
+    target.mkdir(mode=0o700, exist_ok=True)
+    (target / LOG_DIRECTORY).mkdir()
+    write_durably(target / DAMAGE_FILE, f"{problem}\n".encode())
+    for file in filter(_is_log, (data / LOG_DIRECTORY).iterdir()):
+        write_durably(target / LOG_DIRECTORY / file.name, file.read_bytes())
+    sync_directory(data)
 
 
 def _move(data: Path, part: str, target: Path) -> None:

@@ -10,7 +10,8 @@ from errno import EMFILE, ENFILE, ENOMEM
 
 REMEDY = (
     "nothing was changed; start the node with --join and addresses of other members, or restore a "
-    "backup; run `kvorum-server verify` for details"
+    "backup; on the only node, `kvorum-server recover --force-new-cluster` keeps the readable "
+    "data; run `kvorum-server verify` for details"
 )
 
 

@@ -660,13 +660,16 @@ def test_donor_need_not_be_writable(single, tmp_path):
     assert set(donor.rglob("*")) == files  # root ignores the permissions
 
 
-def test_donor_with_a_corrupt_log_is_named(single, tmp_path):
-    data, donor = single.nodes[0].data, tmp_path / "donor"
-    shutil.copytree(data, donor)
-    for segment in donor.glob("log/*.wal"):
+@pytest.mark.parametrize("is_missing", [False, True], ids=["corrupt", "missing"])
+async def test_single_node_without_a_usable_log_serves_its_state_after_recover(single, is_missing):
+    (node,) = single.nodes
+    if is_missing:
+        shutil.rmtree(node.data / "log")
+    for segment in node.data.glob("log/*.wal"):
         segment.write_bytes(b"corrupt" + segment.read_bytes()[7:])
-    with pytest.raises(ToolError, match=f"--also {re.escape(str(donor))}, so omit it"):
-        recover(data, donors=[donor])
+    assert "the write-ahead log is" in recover(node.data, may_lose_rows=True)
+    node.start()
+    assert await stored_keys(single) == KEYS
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the owner of a file")

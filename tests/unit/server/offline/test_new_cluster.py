@@ -304,7 +304,7 @@ def test_corrupt_or_unbootstrapped_directory_is_rejected(tmp_path: Path) -> None
     content = bytearray(path.read_bytes())
     content[200] ^= 1
     path.write_bytes(content)
-    with pytest.raises(ToolError, match=r"is corrupt: log/0+1\.wal at byte \d+: .*use another"):
+    with pytest.raises(ToolError, match=r"is corrupt \(log/0+1\.wal at byte \d+: .*use another"):
         recovered(damaged)
     with pytest.raises(ToolError, match=r"write-ahead log is corrupt: log/.*nothing was changed"):
         skip_entry(damaged, EntryName(GROUP, 1, 1))

@@ -242,7 +242,8 @@ def test_corruption_message_has_file_offset_and_remedy() -> None:
     assert message == (
         "write-ahead log damaged: 0000000000000002.wal at byte 640: the segment is missing; "
         "nothing was changed; start the node with --join and addresses of other members, or "
-        "restore a backup; run `kvorum-server verify` for details"
+        "restore a backup; on the only node, `kvorum-server recover --force-new-cluster` keeps the "
+        "readable data; run `kvorum-server verify` for details"
     )
 
 
