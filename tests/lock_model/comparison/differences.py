@@ -4,7 +4,7 @@ Scripts avoid one more difference. If a program keeps the bound method `lock.__a
 manual entry of that lock counts as a `with` statement, which only that method can exit.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import takewhile
 
 from tests.lock_model.comparison.script import (
@@ -78,6 +78,13 @@ class Difference:
 def releases_disagree(difference):
     """The step is clean in both releases, with different results. The client keeps one of them."""
     return difference.new.is_clean and difference.new == difference.alternative
+
+
+def warning_is_from_the_later_release(difference):
+    """0.6.0 added a warning to this step, which otherwise has the result of 0.5.0."""
+    new = difference.new
+    is_unchanged = replace(new, warning=None) == difference.old
+    return difference.version == "0.5.0" and is_unchanged and new == difference.alternative
 
 
 def object_is_not_a_mutex(difference):
@@ -238,6 +245,7 @@ def statement_does_not_follow_its_generator(difference):
 
 ACCEPTED = (
     releases_disagree,
+    warning_is_from_the_later_release,
     object_is_not_a_mutex,
     target_stands_for_its_hold,
     bystander_cannot_release_a_statement,

@@ -4,9 +4,9 @@ No model predicts the results. The generator tries each step, and after an uncle
 the earlier steps and tries another.
 
 A script has at most one lost hold at a time. One that has manual entries, or releases the hold of a
-running block, has no losses, generators or calls through a target. Beyond these limits, the
-released clients often contradict each other, or end the hold of an unrelated caller, so they are no
-reference.
+running block, has no losses, generators or calls through a target. Only the block of an exclusive
+lock is released. Beyond these limits, the released clients often contradict each other, or end the
+hold of an unrelated caller, so they cannot serve as a reference.
 """
 
 import random
@@ -74,7 +74,7 @@ class Chooser:
             step = self.propose(steps, execution)
             if not may_release_a_block(step, steps, execution):
                 return step
-            if self.releases_blocks and len(execution.holders) <= 1:
+            if self.releases_blocks and self.kind not in SHARED_KINDS:
                 return step
 
     def propose(self, steps, execution):
