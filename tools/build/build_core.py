@@ -37,7 +37,7 @@ MODULES = (
     *("consensus/ready", "consensus/health", "consensus/log", "consensus/paxos"),
     *("consensus/progress", "consensus/quorum", "consensus/reads", "consensus/freshness"),
     *("kv/commands/admission", "kv/commands/locks", "kv/commands/operations"),
-    *("kv/commands/sweep", "kv/commands/txn", "kv/machine"),
+    *("kv/commands/sweep", "kv/commands/txn", "kv/features", "kv/machine"),
     *("kv/queries", "kv/rows", "kv/sessions/deadline_heap", "kv/sessions/lease"),
     *("kv/sessions/owners", "kv/sessions/request_ids", "kv/sessions/session"),
     *("kv/transactions/decisions", "kv/transactions/intents", "kv/transactions/lock_queue"),

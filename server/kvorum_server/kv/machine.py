@@ -36,19 +36,11 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import (
     DELETE_STEP_LEVEL,
-    EXPIRING_KEYS_LEVEL,
-    EXPIRY_HISTORY_LEVEL,
     FEATURE_LEVEL,
-    LEASE_ID_RUNS_LEVEL,
-    OVERDUE_KEYS_LEVEL,
     RAISED_LIMITS_LEVEL,
-    RANGE_DELETE_IDS_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
-    SHORT_STEPS_LEVEL,
-    SWEEP_BUDGET_LEVEL,
     SWEEP_LEVEL,
-    UNDO_HISTORY_LEVEL,
     USER_LIMITS_LEVEL,
     USERS_LEVEL,
 )
@@ -72,6 +64,7 @@ from kvorum_server.kv.commands.space_admission import DeletePacing
 from kvorum_server.kv.commands.sweep import DELETE_STEP_BYTES, Sweep, sweep_keys_max
 from kvorum_server.kv.commands.ttl_pacing import TtlPacing
 from kvorum_server.kv.commands.txn import TxnExecution
+from kvorum_server.kv.features import Features
 from kvorum_server.kv.prefetch import Prefetcher
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
@@ -113,7 +106,6 @@ NO_COMMAND = Rejection(
     legacy_message="the submission has no command that a partition knows",
 )
 NO_LIMITS = UserLimits()
-OVERDUE_KEYS_FORMAT = rows_format(OVERDUE_KEYS_LEVEL)
 
 RECENT_DELETE_BYTES: Final = 256
 """The memory for ``RecentDeletes``, per row of ``scan_slice_rows``. The two are proportional
@@ -130,7 +122,7 @@ class KvMachine:
     __slots__ = (
         "_admission",
         "_command_config",
-        "_format",
+        "_features",
         "_group",
         "_handlers",
         "_index",
@@ -187,11 +179,19 @@ class KvMachine:
         self._overlay = overlay
         self.config = config
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
-        self._format = meta.format
-        """The format of the rows, which follows the highest feature level of any applied entry."""
-        self._leases = LeaseTable(space, overlay, config, meta.format)
+        self._features = Features(level=0, row_format=meta.format)
+        self._leases = LeaseTable(space, overlay, config, self._features)
         cache = RowCache(config.row_cache_bytes) if cache is None else cache
-        self._versions = _load_versions(space, overlay, self._leases, meta, cache, config)
+        self._versions = Versions(
+            space,
+            overlay,
+            self._leases,
+            revision=meta.revision,
+            compacted_revision=meta.compacted_revision,
+            cache=cache,
+            recent_deletes_bytes=config.scan_slice_rows * RECENT_DELETE_BYTES,
+            features=self._features,
+        )
         self.undo_history = UndoHistory(self._versions, overlay, config)
         self._prefetcher = Prefetcher(group, self._versions, overlay, cache, self._leases, config)
         history = History(space)
@@ -253,11 +253,9 @@ class KvMachine:
         self._transactions.set_limits(config, stored)
 
     def _set_command_limits(self) -> None:
-        # The limits depend on the stored format instead of an entry's feature level, because a
-        # sweep that resumes after a restart has no entry.
         config = self.config
         step_keys = self.config.range_keys_max
-        if self._format >= rows_format(SHORT_STEPS_LEVEL):
+        if self._features.has_short_steps:
             step_keys = min(step_keys, STEP_KEYS_MAX)
             if config.scan_page_keys_max > STEP_ITEMS_MAX:
                 config = replace(config, scan_page_keys_max=STEP_ITEMS_MAX)
@@ -349,15 +347,8 @@ class KvMachine:
             self.continue_entry()
         results: list[bytes] = []
         self.hash_due = False
-        # The format never decreases, although the level of entries can: a new leader may not know
-        # the raised level yet.
-        if rows_format(entry.level) > self._format:
-            self._format = rows_format(entry.level)
-            self._set_command_limits()
-        self._leases.indexes_ttls |= entry.level >= EXPIRING_KEYS_LEVEL
-        self._leases.records_expiry |= entry.level >= EXPIRY_HISTORY_LEVEL
-        self._versions.timeline.records_sizes |= entry.level >= UNDO_HISTORY_LEVEL
-        self._versions.timeline.records_range_deletes = entry.level >= RANGE_DELETE_IDS_LEVEL
+        if entry.level != self._features.level:
+            self._update_features(entry)
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
                 submissions = commands_in(entry.payload)
@@ -371,6 +362,16 @@ class KvMachine:
         self._overlay.put(self._meta_key, self._meta().encode())
         self._retention.note(entry.stamp, self._versions.revision)
         return results
+
+    def _update_features(self, entry: Entry) -> None:
+        current = self._features
+        # A new leader's no-op entry has level 1, which must not change the results of queries.
+        level = entry.level if entry.kind is EntryKind.COMMANDS else current.level
+        features = Features(level, max(current.row_format, rows_format(entry.level)))
+        self._features = self._leases.features = features
+        self._versions.features = self._versions.timeline.features = features
+        if features.row_format != current.row_format:
+            self._set_command_limits()
 
     def continue_entry(self) -> None:
         self.changes.ignore()  # the watches read the events of a sweep from storage afterwards
@@ -391,7 +392,9 @@ class KvMachine:
         self._begin_entry(entry)
         supports_users = entry.level >= USERS_LEVEL
         has_limits = entry.level >= USER_LIMITS_LEVEL
-        has_overdue_keys = leases.enforces_ttls and leases.may_have_overdue_keys(entry.stamp)
+        has_overdue_keys = self._features.enforces_ttls and leases.may_have_overdue_keys(
+            entry.stamp
+        )
         results = []
         for position, submission in enumerate(submissions):
             if has_overdue_keys:
@@ -445,15 +448,9 @@ class KvMachine:
         self._sessions.begin_entry(entry.index, entry.stamp)
         self._request_ids.begin_entry(entry.stamp)
         leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
-        leases.skips_id_runs = entry.level >= LEASE_ID_RUNS_LEVEL
-        leases.enforces_ttls = entry.level >= OVERDUE_KEYS_LEVEL
-        versions.begin_entry(entry.stamp, entry.level)
-        versions.timeline.begin_entry(
-            entry.payload, entry.level, versions.revision, versions.compacted_revision
-        )
+        versions.begin_entry(entry.stamp)
+        versions.timeline.begin_entry(entry.payload, versions.revision, versions.compacted_revision)
         self._transactions.stamp = entry.stamp
-        self._transactions.level = entry.level
-        self._sweep.has_own_budget = entry.level >= SWEEP_BUDGET_LEVEL
         if self._transactions.queue:
             self._transactions.queue.prune(entry.stamp)
 
@@ -472,7 +469,7 @@ class KvMachine:
         """
         if result.error.code == ErrorCode.RANGE_TOO_LARGE:
             result.error.message += f"; range_keys_max is {self.config.range_keys_max}"
-            if self._transactions.level >= SWEEP_LEVEL:
+            if self._features.level >= SWEEP_LEVEL:
                 result.error.message += (
                     f", and an atomic delete without previous values or a compare may cover "
                     f"{self._sweep_keys_max} keys"
@@ -483,10 +480,10 @@ class KvMachine:
         """Run one command. A Rejection becomes its result; any other exception stops the node."""
         handler = self._handlers.get(arm) if arm is not None else None
         if handler is None or arm is None:
-            return NO_COMMAND.stored_result(self._transactions.level)
+            return NO_COMMAND.stored_result(self._features.level)
         self._versions.timeline.begin_command(arm, self._leases.user, submission)
         transactions = self._transactions
-        must_yield = submission.must_yield and transactions.level >= RESERVATION_LEVEL
+        must_yield = submission.must_yield and self._features.level >= RESERVATION_LEVEL
         transactions.must_yield = must_yield
         is_locked = False
         try:
@@ -501,10 +498,10 @@ class KvMachine:
             self._sweep.pending.clear()  # a rolled-back txn may have scheduled deletes
             self._range_was_rejected |= rejection.error.code == ErrorCode.RANGE_TOO_LARGE
             is_locked = rejection.error.code == ErrorCode.LOCKED
-            result = rejection.stored_result(transactions.level)
+            result = rejection.stored_result(self._features.level)
         if is_locked or transactions.queue.has_waiters:
             transactions.queue.record_result(
-                submission, result, transactions.stamp, transactions.level
+                submission, result, transactions.stamp, self._features.level
             )
         return result
 
@@ -547,7 +544,7 @@ class KvMachine:
         `is_step`, a sweep or a later command deletes the keys beyond one step (see ``sweep``).
         """
         result = Result()
-        budget = self._budget(self._transactions.level)
+        budget = self._budget(self._features.level)
         if is_step:
             budget.limit_to_step()
         operation(command, result, budget)
@@ -561,14 +558,14 @@ class KvMachine:
         return Budget(self._command_config, self._sweep_keys_max, self._sweep.step_keys)
 
     def _delete_range(self, delete: DeleteRange) -> bytes:
-        is_limited = not delete.atomic and self._transactions.level >= DELETE_STEP_LEVEL
+        is_limited = not delete.atomic and self._features.level >= DELETE_STEP_LEVEL
         bytes_max = DELETE_STEP_BYTES if is_limited else 0
         operation = partial(self._operations.delete_range, bytes_max=bytes_max)
         return self._run(operation, delete, is_step=not delete.atomic)
 
     def _txn(self, txn: Txn) -> bytes:
         result = Result()
-        level = self._transactions.level
+        level = self._features.level
         budget = self._budget(level)
         try:
             TxnExecution(self._versions, self._operations, budget, level).run(txn, result)
@@ -586,8 +583,7 @@ class KvMachine:
         versions = self._versions
         revision = compact.revision
         result = Result()
-        # Hidden revisions exist only from feature level 7. At lower levels, every mode deletes.
-        mode = compact.mode if versions.timeline.records_sizes else Compact.DELETE
+        mode = compact.mode if self._features.hides_revisions else Compact.DELETE
         result.compact.revision = versions.revision
         if mode == Compact.DELETE_HIDDEN:
             versions.compacted_revision = versions.visible_revision
@@ -618,7 +614,7 @@ class KvMachine:
         """Raise the limits for all later commands."""
         # At a lower level, release 0.4 could still open the rows, and would ignore the raised
         # limits. The command then does nothing, and the leader proposes it again.
-        if self._transactions.level >= RAISED_LIMITS_LEVEL:
+        if self._features.level >= RAISED_LIMITS_LEVEL:
             raised = with_raised(self.config, command.limits)
             stamp = self._transactions.stamp
             stored = stored_after(self._stored_limits(), self.config, raised, stamp)
@@ -673,7 +669,7 @@ class KvMachine:
         # A full disk pauses expiry, and stops the log if no checkpoint fits. Reads must continue
         # then, so they do not wait for overdue keys.
         return (
-            self._format >= OVERDUE_KEYS_FORMAT
+            self._features.delays_overdue_reads
             and query.consistency != Query.STALE
             and not self.pacing.is_active
         )
@@ -879,21 +875,5 @@ class KvMachine:
             self._stamp,
             self._versions.revision,
             self._versions.compacted_revision,
-            self._format,
+            self._features.row_format,
         )
-
-
-def _load_versions(
-    space: int, overlay: Overlay, leases: LeaseTable, meta: MetaRow, cache: RowCache, config: Config
-) -> Versions:
-    versions = Versions(
-        space,
-        overlay,
-        leases,
-        revision=meta.revision,
-        compacted_revision=meta.compacted_revision,
-        cache=cache,
-        recent_deletes_bytes=config.scan_slice_rows * RECENT_DELETE_BYTES,
-    )
-    versions.timeline.records_sizes = meta.format >= rows_format(UNDO_HISTORY_LEVEL)
-    return versions

@@ -91,7 +91,6 @@ class Sweep:
         "_locks",
         "_overlay",
         "_versions",
-        "has_own_budget",
         "pending",
         "step_keys",
     )
@@ -111,14 +110,13 @@ class Sweep:
         self.step_keys = config.range_keys_max
         """The maximum number of keys that one step deletes; set by ``KvMachine``."""
         self._key = table_prefix(versions.space, Table.META) + SWEEP
-        self.has_own_budget = False
-        """Whether the current entry has ``SWEEP_BUDGET_LEVEL``, from which the first step has its
-        own limits on keys and bytes, so that it does not use up the keys that the txn's other
-        operations may read or delete.
-        """
         row = overlay.get(self._key)
         self.pending: list[Submission] = CommandBatch.FromString(row or b"").submissions[:]
         """The remaining work, as ``delete_range`` and ``lease_revoke`` commands."""
+
+    @property
+    def has_own_budget(self) -> bool:
+        return self._versions.features.sweep_has_own_budget
 
     # --- While the command runs ---
 

@@ -18,12 +18,11 @@ from typing import Final
 from kvorum_proto.command_pb2 import CommandBatch, ErrorCode, LeaseKeepAlive, Put, Submission
 from kvorum_proto.levels import (
     DISTINCT_IDS_LEVEL,
-    EXPIRING_KEYS_LEVEL,
-    EXPIRY_HISTORY_LEVEL,
     MANY_PARTITIONS_LEVEL,
 )
 from kvorum_server.cluster_limits import RAISE_REMEDY, STEP_KEYS_MAX
 from kvorum_server.config import Config
+from kvorum_server.kv.features import NO_FEATURES, Features
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID, STAMP
 from kvorum_server.kv.sessions.deadline_heap import DeadlineHeap
@@ -37,7 +36,6 @@ from kvorum_server.storage.rows import (
     DamagedRows,
     Table,
     escape,
-    rows_format,
     table_end,
     table_prefix,
     unescape,
@@ -137,19 +135,19 @@ class LeaseTable:
         "_undo",
         "_undo_keys",
         "due_max",
-        "enforces_ttls",
-        "indexes_ttls",
+        "features",
         "lag_ms",
         "owners",
-        "records_expiry",
-        "skips_id_runs",
         "stalled_until",
         "stamp",
         "user",
         "user_leases_max",
     )
 
-    def __init__(self, space: int, overlay: Overlay, config: Config, row_format: int = 1) -> None:
+    def __init__(
+        self, space: int, overlay: Overlay, config: Config, features: Features = NO_FEATURES
+    ) -> None:
+        self.features = features
         self._space = space
         self._overlay = overlay
         self._prefix = table_prefix(space, Table.LEASE)
@@ -160,12 +158,6 @@ class LeaseTable:
         """The maximum number of leases that ``due`` returns per step."""
         self.lag_ms = 0
         """On the leader: how late the most overdue lease was at the last call of ``due``."""
-        self.enforces_ttls = False
-        """Whether the current entry treats a key as expired once its TTL has passed, even before
-        the leader proposes the expiry (see ``commands/overdue.py``).
-        """
-        self.skips_id_runs = False
-        """Whether the current entry searches for an unused id in growing steps."""
         self.stamp = 0
         """The log time of the entry being applied."""
         self.user = 0
@@ -193,12 +185,6 @@ class LeaseTable:
         self._undo: dict[int, LeaseState | None] | None = None
         """The previous state of each lease that the open txn has changed; None outside a txn."""
         self._undo_keys: list[tuple[bytes, bytes | None]] = []
-        self.indexes_ttls = row_format >= rows_format(EXPIRING_KEYS_LEVEL)
-        """Whether new private leases go to the ``TtlIndex``, and no private lease counts towards
-        ``leases_max``.
-        """
-        self.records_expiry = row_format >= rows_format(EXPIRY_HISTORY_LEVEL)
-        """Whether events record their leases, and ``ttl_renewed_at`` is maintained."""
         self._renewed_key = table_prefix(space, Table.META) + RENEWED
         self._ttls = TtlIndex(space, overlay)
         self._leases = self._load()
@@ -218,7 +204,7 @@ class LeaseTable:
     @property
     def counted(self) -> int:
         """The number of leases that count towards ``leases_max``."""
-        if self.indexes_ttls:
+        if self.features.indexes_ttls:
             return len(self._leases) - self._private
         return len(self._leases)
 
@@ -325,7 +311,7 @@ class LeaseTable:
         """Raise Rejection if the group or the user cannot have another lease. `replaced` is as in
         ``grant``.
         """
-        if not (is_private and self.indexes_ttls) and self.counted >= self._leases_max:
+        if not (is_private and self.features.indexes_ttls) and self.counted >= self._leases_max:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"the group has reached its limit of {self._leases_max} leases (leases_max); "
@@ -354,7 +340,7 @@ class LeaseTable:
         if identity == 0:
             identity = self._choose()
         deadline = self.stamp + ttl_ms
-        is_indexed = is_private and self.indexes_ttls
+        is_indexed = is_private and self.features.indexes_ttls
         is_ending, keys = False, 0
         lease = LeaseState(ttl_ms, deadline, is_ending, is_private, keys, owner, is_indexed)
         self._set(identity, lease)
@@ -389,7 +375,7 @@ class LeaseTable:
             # With raised limits, each large transaction can lengthen the run of taken ids. Reading
             # the whole run would make every entry slower than the previous one.
             step = 1
-            while self.skips_id_runs and self._is_taken(self._next_identity + step):
+            while self.features.skips_id_runs and self._is_taken(self._next_identity + step):
                 self._next_identity += step
                 step = min(2 * step, ID_STEP_MAX)
             self._next_identity += 1
@@ -404,11 +390,11 @@ class LeaseTable:
         if lease is None or lease.is_ending:
             return 0
         ttl_ms, _, is_ending, is_private, keys, owner, is_indexed = lease
-        if is_private and self.enforces_ttls and lease.deadline <= self.stamp:
+        if is_private and self.features.enforces_ttls and lease.deadline <= self.stamp:
             return 0
         deadline = self.stamp + ttl_ms
         owner = owner or self.user  # the first user that renews an unowned lease owns it
-        if is_private and self.records_expiry:
+        if is_private and self.features.records_expiry:
             self._overlay.put(self._renewed_key, STAMP.pack(self.stamp))
         self._set(
             identity, LeaseState(ttl_ms, deadline, is_ending, is_private, keys, owner, is_indexed)

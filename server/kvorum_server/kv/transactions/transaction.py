@@ -91,7 +91,6 @@ class Transactions:
         "_space",
         "_versions",
         "intents",
-        "level",
         "locks",
         "must_yield",
         "queue",
@@ -124,8 +123,6 @@ class Transactions:
         """Whether the command being applied must yield (see ``lock_queue``)."""
         self.stamp = 0
         """The log time of the entry being applied."""
-        self.level = 0
-        """The feature level of that entry."""
         self._phases = Phases(group=group, space=space, overlay=overlay, config=config)
         self._prepared: dict[bytes, Prepared] = {}
         """The unfinished transactions, oldest first."""
@@ -195,7 +192,7 @@ class Transactions:
                 legacy_message="the transaction is prepared here already",
             )
         if (
-            self.level >= FORGOTTEN_OUTCOME_LEVEL
+            self._versions.features.level >= FORGOTTEN_OUTCOME_LEVEL
             and identity.primary == self._group
             and self.stamp > identity.not_after
         ):
@@ -234,7 +231,7 @@ class Transactions:
         if self.must_yield:
             raise yielded()
         intents = self.intents.make(part, budget)
-        if self.level >= RESERVATION_LEVEL:
+        if self._versions.features.level >= RESERVATION_LEVEL:
             self.intents.check_leases(part)
         return intents
 
@@ -326,7 +323,7 @@ class Transactions:
         return ABORTED
 
     def _record_abort(self, identity: TransactionId, participants: tuple[GroupId, ...]) -> None:
-        if self.level >= ABORT_BACKLOG_LEVEL:
+        if self._versions.features.level >= ABORT_BACKLOG_LEVEL:
             # Aborts accumulate without limit while a participant is unavailable. Omitting the
             # notification is safe in both protocols, because it could also arrive before the
             # prepare. The participant then resolves the transaction when that has stalled.
@@ -361,7 +358,7 @@ class Transactions:
                 outcome = self._conclude(identity, committed=decide.commit)
         elif self.stamp > identity.not_after:
             outcome = self._outcome_without_record(identity)
-            if outcome == FORGOTTEN and self.level >= FORGOTTEN_OUTCOME_LEVEL:
+            if outcome == FORGOTTEN and self._versions.features.level >= FORGOTTEN_OUTCOME_LEVEL:
                 # An earlier duplicate may have committed the transaction. Among the codes for an
                 # unknown outcome, STALE_SEQUENCE is the one that no client library retries.
                 raise Rejection(
@@ -436,7 +433,7 @@ class Transactions:
         is a command because its entry advances the log time, which decides timeouts.
         """
         identity = recover.transaction
-        if self.level < FORGOTTEN_OUTCOME_LEVEL:
+        if self._versions.features.level < FORGOTTEN_OUTCOME_LEVEL:
             self._check_primary(identity)
         outcome = self._decisions.outcome(identity)
         if outcome == PENDING and identity.number not in self._prepared:
@@ -478,7 +475,7 @@ class Transactions:
         result.done.SetInParent()
 
     def forget(self, forget: Forget, result: Result, budget: Budget) -> None:
-        self._decisions.forget(forget, self.stamp, budget, self.level)
+        self._decisions.forget(forget, self.stamp, budget, self._versions.features.level)
         result.done.SetInParent()
 
     def _check_primary(self, identity: TransactionId) -> None:

@@ -19,7 +19,7 @@ def event_leases(
     """Return the record of a change that leaves a key with `new_lease` (0 for none), or None if
     there is nothing to record. If the key has left `old_lease`, `old` is the state of that lease.
     """
-    if not leases.records_expiry:
+    if not leases.features.records_expiry:
         return None
     record: EventLeases | None = None
     new = leases.find(new_lease) if new_lease else None

@@ -14,6 +14,7 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, EventLeases, Item, Range
 from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
+from kvorum_server.kv.features import NO_FEATURES, Features
 from kvorum_server.kv.rows import (
     CHUNK_BYTES,
     EVENT,
@@ -87,7 +88,7 @@ class Versions:
     >>> overlay = Overlay(MemoryEngine())
     >>> leases = LeaseTable(1, overlay, Config())
     >>> versions = Versions(1, overlay, leases, revision=1, compacted_revision=0)
-    >>> versions.begin_entry(stamp=1000, level=5)
+    >>> versions.begin_entry(stamp=1000)
     >>> versions.put(b"greeting", b"hello"); versions.commit()
     2
     >>> versions.delete(b"missing"), versions.commit()
@@ -107,7 +108,6 @@ class Versions:
         "_hidden_revision",
         "_history_prefix",
         "_leases",
-        "_level",
         "_offset",
         "_overlay",
         "_savepoint",
@@ -116,6 +116,7 @@ class Versions:
         "compacted_revision",
         "counts",
         "deletion_bytes",
+        "features",
         "recent",
         "recent_deletes",
         "replaced",
@@ -135,6 +136,7 @@ class Versions:
         compacted_revision: int,
         cache: RowCache | None = None,
         recent_deletes_bytes: int = 0,
+        features: Features = NO_FEATURES,
     ) -> None:
         assert revision >= FIRST_REVISION, "revisions start at 1"
         self.space = space
@@ -151,9 +153,9 @@ class Versions:
         self._current_prefix = table_prefix(space, Table.CURRENT)
         self._history_prefix = table_prefix(space, Table.HISTORY)
         self._event_prefix = table_prefix(space, Table.EVENT)
-        self.timeline = Timeline(space, overlay)
+        self.features = features
+        self.timeline = Timeline(space, overlay, features)
         self._stamp = 0
-        self._level = 0
         self._changed = False
         """Whether the current command has written a key."""
         self._chunks: list[list[bytes]] = [[]]
@@ -191,10 +193,9 @@ class Versions:
 
     # --- Entries and transactions ---
 
-    def begin_entry(self, stamp: int, level: int) -> None:
+    def begin_entry(self, stamp: int) -> None:
         assert not self._changed, "the previous entry has uncommitted writes"
         self._stamp = stamp
-        self._level = level
 
     def finish_entry(self) -> None:
         assert not self._changed, "the entry has uncommitted writes"
@@ -397,7 +398,10 @@ class Versions:
         if lease or old_lease:
             left = self._leases.move(escaped, old_lease, lease) if lease != old_lease else None
             record = event_leases(self._leases, old_lease, left, lease)
-        if len(value) + REFERENCE_BYTES >= LARGE_VERSION_BYTES and self._level >= FORMAT_3_LEVEL:
+        if (
+            len(value) + REFERENCE_BYTES >= LARGE_VERSION_BYTES
+            and self.features.level >= FORMAT_3_LEVEL
+        ):
             self._write(value_row_key(self.space, revision, escaped), None, value)
             version = self._record(key, b"", previous, create_revision, number, lease, len(value))
             self._cache.put(current, version + value)
@@ -450,7 +454,7 @@ class Versions:
         if (
             version is not None
             and len(version) >= LARGE_VERSION_BYTES
-            and self._level >= LARGE_VALUES_LEVEL
+            and self.features.level >= LARGE_VALUES_LEVEL
         ):
             self._write(large_key(self.space, row_key), old_large, version)
             version = version[:SUMMARY_BYTES]

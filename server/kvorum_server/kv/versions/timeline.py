@@ -17,6 +17,7 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import Author, EventLeases, EventTrailer, Submission
 from kvorum_proto.levels import TIMELINE_LEVEL
+from kvorum_server.kv.features import Features
 from kvorum_server.kv.rows import EVENT_KEY, TRAILER_LENGTH, events_end
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import Table, table_prefix
@@ -74,12 +75,12 @@ class Timeline:
         "_user_author",
         "_view",
         "author",
-        "records_range_deletes",
-        "records_sizes",
+        "features",
         "time_us",
     )
 
-    def __init__(self, space: int, view: RowSource) -> None:
+    def __init__(self, space: int, view: RowSource, features: Features) -> None:
+        self.features = features
         self._view = view
         self._event_prefix = table_prefix(space, Table.EVENT)
         self._authors: list[tuple[int, Author]] = []
@@ -88,10 +89,6 @@ class Timeline:
         """The trailer of the entry that ends at ``_last_revision``."""
         self._last_revision = 0
         self._total_bytes = 0
-        self.records_sizes = False
-        """Whether trailers record the size of the history, from feature level 7."""
-        self.records_range_deletes = False
-        """Whether authors include ``DeleteRange.id``, which links the steps of one range delete."""
         self._user = 0
         self._user_author: Author = NO_AUTHOR
         self.time_us = 0
@@ -99,11 +96,11 @@ class Timeline:
         self.author: Author = NO_AUTHOR
         """The author of the command that is being applied."""
 
-    def begin_entry(self, payload: bytes, level: int, revision: int, compacted: int) -> None:
+    def begin_entry(self, payload: bytes, revision: int, compacted: int) -> None:
         """Start an entry that follows `revision`. `compacted` is the compacted revision."""
         self._first_revision = revision + 1
         self._authors.clear()
-        has_time = level >= TIMELINE_LEVEL and len(payload) >= ENTRY_TIME.size
+        has_time = self.features.level >= TIMELINE_LEVEL and len(payload) >= ENTRY_TIME.size
         has_time = has_time and payload[0] == TIME_TAG
         self.time_us = ENTRY_TIME.unpack_from(payload)[1] if has_time else 0
         if revision == compacted:
@@ -112,7 +109,7 @@ class Timeline:
             self._last = EventTrailer()
             self._last_revision = revision
             self._total_bytes = 0
-        elif has_time or self.records_sizes:
+        elif has_time or self.features.records_sizes:
             self._load(revision)
 
     def _load(self, revision: int) -> None:
@@ -126,7 +123,7 @@ class Timeline:
 
     def total_bytes(self, revision: int) -> int:
         """Return the running total of the history's size at the current `revision`."""
-        if self.records_sizes:
+        if self.features.records_sizes:
             self._load(revision)
         return self._total_bytes
 
@@ -135,7 +132,11 @@ class Timeline:
         if arm == "lease_expire":
             self.author = EXPIRY
             return
-        if arm == "delete_range" and self.records_range_deletes and submission.delete_range.id:
+        if (
+            arm == "delete_range"
+            and self.features.records_range_deletes
+            and submission.delete_range.id
+        ):
             self.author = Author(user=user, range_delete=submission.delete_range.id)
             return
         if arm == "lease_revoke":
@@ -155,7 +156,7 @@ class Timeline:
         """Return the encoded trailer and its length, or b"" if the entry needs no trailer. The
         entry ends at `revision`, and adds `size_bytes` to the history.
         """
-        if not self.time_us and not self.records_sizes:
+        if not self.time_us and not self.features.records_sizes:
             return b""
         last = self._last
         trailer = EventTrailer()
@@ -170,7 +171,7 @@ class Timeline:
             trailer.revisions.append(first)
             trailer.authors.append(author)
         trailer.earlier_bytes = self._total_bytes
-        if self.records_sizes:
+        if self.features.records_sizes:
             trailer.entry_bytes = size_bytes
             self._total_bytes += size_bytes
         return self._keep(trailer, revision)
@@ -181,7 +182,7 @@ class Timeline:
         Each step of a sweep adds event rows to the entry that started the sweep.
         """
         trailer.ClearField("leases")  # they belong to the row from which `trailer` was read
-        if self.records_sizes:
+        if self.features.records_sizes:
             trailer.entry_bytes += size_bytes
             self._total_bytes = trailer.earlier_bytes + trailer.entry_bytes
         return self._keep(trailer, revision)

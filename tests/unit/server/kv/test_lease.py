@@ -4,6 +4,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.config import Config
+from kvorum_server.kv.features import Features
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID
 from kvorum_server.kv.sessions.deadline_heap import SLACK
@@ -147,12 +148,12 @@ def test_invariant_check_detects_a_heap_that_was_not_cleaned() -> None:
         table.leases.check_invariants()
 
 
-@pytest.mark.parametrize(("skips_id_runs", "expected"), [(False, 1026), (True, 1124)])
+@pytest.mark.parametrize(("level", "expected"), [(7, 1026), (8, 1124)])
 def test_generated_id_skips_a_run_of_taken_ids_without_reading_each(
-    skips_id_runs: bool, expected: int
+    level: int, expected: int
 ) -> None:
     leases = Table().begin(0)
-    leases.skips_id_runs = skips_id_runs
+    leases.features = Features(level, row_format=5)
     for identity in (1024, 1025, *range(1027, 1124)):
         leases.grant(identity, 100)
     assert leases.grant(0, 100) == expected

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum import LimitExceeded
 from kvorum_server.config import Config
+from kvorum_server.kv.features import Features
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.lease_state import LeaseState
 from kvorum_server.kv.sessions.ttl_index import TtlIndex
@@ -50,7 +51,7 @@ def test_index_behaves_like_the_table_in_memory():
             draw = random.Random(step)
             if draw.random() < 0.1:
                 table.restart()
-            table.leases.indexes_ttls = bool(is_indexed)
+            table.leases.features = Features(level=0, row_format=4 if is_indexed else 3)
             known = [identity for identity, _ in table.leases.above(0)]
             leases = table.begin(10 * step)
             leases.user, leases.user_leases_max = draw.choice([(0, 0), (1, 5), (2, 0)])
