@@ -41,6 +41,7 @@ MODULES = (
     *("kv/queries", "kv/rows", "kv/sessions/deadline_heap", "kv/sessions/lease"),
     *("kv/sessions/owners", "kv/sessions/request_ids", "kv/sessions/session"),
     *("kv/transactions/decisions", "kv/transactions/intents", "kv/transactions/lock_queue"),
+    "kv/transactions/queue_entries",
     *("kv/transactions/transaction", "kv/versions/cache", "kv/versions/compaction"),
     *("kv/versions/counts", "kv/versions/history", "kv/versions/large_values"),
     *("kv/versions/mvcc", "kv/versions/prefetched_rows", "kv/versions/scan"),

@@ -33,7 +33,6 @@ become waiters.
 
 import zlib
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Final
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
@@ -48,18 +47,15 @@ from kvorum_server.kv.transactions.footprint import (
     footprint_of_command,
     footprint_of_part,
 )
-
-WAIT_MS_MIN: Final = 500
-WAIT_MS_MAX: Final = 3000
-"""The bounds on the time after its last attempt for which a waiter keeps its priority."""
-
-RETRY_MS_MAX: Final = 300
-"""The longest expected time between the attempts of a plain write."""
-
-TURN_ATTEMPTS_MAX: Final = 8
-"""The retries for which a waiter that had to yield keeps its priority. The limit prevents a request
-that keeps failing from blocking the others forever.
-"""
+from kvorum_server.kv.transactions.queue_entries import (
+    WAIT_MS_MAX,
+    Name,
+    QueueEntry,
+    Reservation,
+    ReservationPhase,
+    Waiter,
+    WaiterPhase,
+)
 
 TURN_MS: Final = 900
 """The time after the first attempt of a waiter's turn in which further attempts extend the turn.
@@ -75,99 +71,10 @@ but its client can still retry. A reservation that does not fit is rejected.
 
 PRUNE_INTERVAL_MS: Final = 100
 
-Name = bytes | Footprint
-"""A reservation's ticket or a waiter's footprint. Equal footprints share one entry."""
-
-
-@dataclass(slots=True)
-class QueueEntry:
-    """A reservation or a waiter. It expires at ``until``."""
-
-    name: Name
-    footprint: Footprint
-    position: int
-    """The order in which the entries were added."""
-    seen_at: int
-    """The time of a waiter's last attempt, or at which a reservation was added."""
-    until: int = 0
-    rank: int = 0
-    """Lower ranks get their keys first. No command waits for an entry whose rank is still 0."""
-
-    # Waiters only.
-    blocks_locks: bool = False
-    """Whether a lock has blocked the request, so that all new conflicting locks must wait."""
-    has_yielded: bool = False
-    """Whether another entry of the queue has blocked the request."""
-    blocked_ms: int = 0
-    """The longest time since the ``turn_at`` of a reservation that blocked an attempt."""
-    is_ending: bool = False
-    """Whether one of the writes that share the waiter has completed."""
-    attempts_left: int = TURN_ATTEMPTS_MAX
-    may_be_stale: bool = False
-    """Whether a reservation was going to write a key that the request has read."""
-    passed_at: int = 0
-    """The time of the first attempt after the last one that had to wait, or 0."""
-    is_retrying: bool = False
-    """Whether that attempt failed on outdated reads, which its client is now repeating."""
-    transaction: bytes = b""
-    """The id of the transaction that the waiter last tried to prepare, or empty. The commit of that
-    transaction removes this entry.
-    """
-
-    # Reservations only.
-    first_rank: int = 0
-    """The rank that decides which entries this reservation waits for until it is activated. Unlike
-    ``rank``, it delays no command. It is 0 while an older reservation conflicts with this one.
-    """
-    queued_at: int = 0
-    """When the client joined the queue of its first group."""
-    activated_at: int = 0
-    turn_at: int = 0
-    """When ``barrier`` was set."""
-    barrier: int | None = None
-    """The last log index when this entry reached the front of the queue, or None while it is not
-    there. The log must be applied up to this index before an activated reservation proceeds.
-    """
-    is_released: bool = False
-    """Whether the reservation was cancelled, or its transaction has committed."""
-
-    @property
-    def is_reservation(self) -> bool:
-        return isinstance(self.name, bytes)
-
-    def precedes(self, other: "QueueEntry") -> bool:
-        """Return whether this reservation gets its keys before the reservation `other`."""
-        # The client of a reservation that is first may already wait in a later group.
-        if other.first_rank:
-            return 0 < self.first_rank < other.first_rank
-        if self.first_rank:
-            return True
-        return (self.queued_at, self.position) < (other.queued_at, other.position)
-
-    def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Postpone the expiry after an attempt at `log_time`.
-
-        The new timeout is `intervals` times the time since the previous attempt. It is never
-        shorter than the previous timeout, and stays between ``WAIT_MS_MIN`` and ``WAIT_MS_MAX``.
-        """
-        duration = max(
-            WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
-        )
-        self.seen_at = log_time
-        self.until = log_time + min(duration, WAIT_MS_MAX)
-
-    def end_after_retries(self) -> None:
-        """Expire once all rejected requests that share this waiter should have been retried."""
-        # Their pauses grow with the time for which they were blocked. Only the reservation's turn
-        # counts, or this delay would lengthen the next one and throttle fast transactions.
-        self.until = min(self.until, self.seen_at + min(self.blocked_ms, RETRY_MS_MAX))
-        self.is_ending = True
-
 
 class LockQueue:
     __slots__ = (
         "_by_key",
-        "_entries",
         "_failed_compares",
         "_key_bytes",
         "_last_position",
@@ -175,6 +82,7 @@ class LockQueue:
         "_locks",
         "_patience_ms",
         "_prune_at",
+        "_reservations",
         "_transaction_ms_max",
         "_waiters",
         "_with_ranges",
@@ -184,13 +92,13 @@ class LockQueue:
         self._locks = locks
         self._patience_ms = config.transaction_patience_ms
         self._transaction_ms_max = config.transaction_ms_max
-        self._entries: dict[Name, QueueEntry] = {}
+        self._waiters: dict[Footprint, Waiter] = {}
+        self._reservations: dict[bytes, Reservation] = {}
         self._by_key: dict[bytes, dict[Name, QueueEntry]] = {}
         self._with_ranges: dict[Name, QueueEntry] = {}
         """The entries that have key ranges, which ``_by_key`` cannot index."""
         self._failed_compares: set[int] = set()
         """The checksums of the compares with which waiters have recently failed."""
-        self._waiters = 0
         self._key_bytes = 0
         self._last_position = 0
         self._prune_at = 0
@@ -203,14 +111,14 @@ class LockQueue:
         self._transaction_ms_max = config.transaction_ms_max
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._waiters) + len(self._reservations)
 
     # --- Waiters ---
 
     @property
     def has_waiters(self) -> bool:
         """Whether any blocked request is queued, including expired ones not yet removed."""
-        return self._waiters > 0
+        return bool(self._waiters)
 
     def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
         """Add, extend or remove the waiter of `command`, which was applied with `result`."""
@@ -250,7 +158,7 @@ class LockQueue:
             self._remove(entry)
 
     def _expects_retry(
-        self, entry: QueueEntry, command: Submission, result: Result, log_time: int
+        self, entry: Waiter, command: Submission, result: Result, log_time: int
     ) -> bool:
         """Record an attempt that did not have to wait, and return whether to wait for another."""
         if not (entry.has_yielded and entry.attempts_left):
@@ -259,11 +167,10 @@ class LockQueue:
         if _is_final(command, result):
             return False
         # Only an attempt ends the turn. A deadline would starve an `update` with a slow function.
-        if entry.passed_at:
+        if entry.phase is not WaiterPhase.BLOCKED:
             return log_time <= entry.passed_at + TURN_MS
-        entry.passed_at = log_time
         is_polling = result.HasField("txn") and self._is_polling(command)
-        entry.is_retrying = not (is_polling or command.HasField("prepare"))
+        entry.start_turn(log_time, is_retrying=not (is_polling or command.HasField("prepare")))
         return entry.may_be_stale or not is_polling
 
     def _is_polling(self, command: Submission) -> bool:
@@ -289,42 +196,52 @@ class LockQueue:
         # requests for all that time, and would not release the lock any sooner.
         if self._is_blocked_by_abandoned_lock(footprint, log_time):
             return
-        entry = self._entries.get(footprint)
+        entry = self._waiters.get(footprint)
         if entry is not None and entry.is_ending:  # its turn is over
             self._remove(entry)
-        entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
-        if entry is not None:
-            entry.blocked_ms = max(entry.blocked_ms, self._longest_turn_ms(footprint, log_time))
-            entry.rank = entry.rank or self._next_position()
-            entry.has_yielded |= has_yielded
-            entry.blocks_locks |= not has_yielded
-            entry.passed_at = 0
-            entry.is_retrying = False
-            entry.may_be_stale = entry.may_be_stale or self._reads_reserved_writes(footprint)
-            entry.extend(log_time)
+            entry = None
+        if entry is None:
+            entry = Waiter(footprint, log_time)
+            if not self._add(entry, log_time):
+                return
+        entry.blocked_ms = max(entry.blocked_ms, self._longest_turn_ms(footprint, log_time))
+        entry.rank = entry.rank or self._next_position()
+        entry.has_yielded |= has_yielded
+        entry.blocks_locks |= not has_yielded
+        entry.phase = WaiterPhase.BLOCKED
+        entry.may_be_stale = entry.may_be_stale or self._reads_reserved_writes(footprint)
+        entry.extend(log_time)
 
-    def _waiter_of(self, command: Submission, footprint: Footprint) -> QueueEntry | None:
-        own = self._entries.get(footprint)
+    def _waiter_of(self, command: Submission, footprint: Footprint) -> Waiter | None:
+        own = self._waiters.get(footprint)
         if own is not None or command.may_reserve or command.WhichOneof("command") in PLAIN_WRITES:
             return own
         # The retry of a transaction can write other keys, such as "order/<counter>". Without its
         # old waiter, it would queue behind a reservation that waits for that waiter.
         if footprint.reads.keys or footprint.reads.ranges:
             for entry in self._candidates(footprint):
-                if entry.passed_at and entry.footprint.reads == footprint.reads:
+                if (
+                    isinstance(entry, Waiter)
+                    and entry.phase is not WaiterPhase.BLOCKED
+                    and entry.footprint.reads == footprint.reads
+                ):
                     return entry
         return None
 
     def _reads_reserved_writes(self, footprint: Footprint) -> bool:
         return any(
-            entry.is_reservation and entry.footprint.writes.overlaps(footprint.reads)
+            isinstance(entry, Reservation) and entry.footprint.writes.overlaps(footprint.reads)
             for entry in self._candidates(footprint)
         )
 
     def _longest_turn_ms(self, footprint: Footprint, log_time: int) -> int:
         longest = 0
         for entry in self._ahead(footprint, None, log_time):
-            if entry.barrier is not None and footprint.conflicts_with(entry.footprint):
+            if (
+                isinstance(entry, Reservation)
+                and entry.barrier is not None
+                and footprint.conflicts_with(entry.footprint)
+            ):
                 longest = max(longest, log_time - entry.turn_at)
         return longest
 
@@ -337,7 +254,7 @@ class LockQueue:
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
 
     def leave(self, footprint: Footprint) -> None:
-        entry = self._entries.get(footprint)
+        entry = self._waiters.get(footprint)
         if entry is not None:
             self._remove(entry)
 
@@ -351,7 +268,7 @@ class LockQueue:
         if not self._waiters:
             return
         for entry in self._candidates(footprint_of_part(part)):
-            if entry.transaction == number:
+            if isinstance(entry, Waiter) and entry.transaction == number:
                 self._remove(entry)
                 return
 
@@ -369,7 +286,7 @@ class LockQueue:
         if not request.hold_ms:
             self.release(ticket)
             return True
-        entry = self._entries.get(ticket)
+        entry = self._reservations.get(ticket)
         if entry is not None and entry.is_released:  # a delayed request (see `release`)
             return True
         if entry is None or entry.until < log_time:
@@ -384,8 +301,10 @@ class LockQueue:
                         "leader change; retry the transaction"
                     ),
                 )
-            entry = self._add(ticket, footprint_of_part(request.part), log_time)
-            if entry is None:
+            queued_at = log_time - request.waited_ms
+            footprint = footprint_of_part(request.part)
+            entry = Reservation(ticket, footprint, queued_at, self._next_position())
+            if not self._add(entry, log_time):
                 raise Rejection(
                     ErrorCode.LIMIT_EXCEEDED,
                     (
@@ -393,17 +312,13 @@ class LockQueue:
                         "locked keys; retry later"
                     ),
                 )
-            entry.queued_at = log_time - request.waited_ms
         is_first = self._is_first(entry, log_time)
-        if is_first and not entry.first_rank:
-            entry.first_rank = self._next_position()
-        if is_first and request.activate and not entry.rank:
-            entry.rank = self._next_position()
-            entry.activated_at = log_time
-            # Writes did not have to wait until now, so the barrier must be set again.
-            entry.barrier = None
+        if is_first and entry.phase is ReservationPhase.QUEUED:
+            entry.become_first(self._next_position())
+        if is_first and request.activate and entry.phase is ReservationPhase.FIRST:
+            entry.activate(self._next_position(), log_time)
         end = log_time + self._transaction_ms_max
-        if entry.rank:  # it is activated
+        if entry.phase is ReservationPhase.ACTIVE:
             end = entry.activated_at + RESERVATION_MS_MAX
         entry.until = min(log_time + request.hold_ms, end)
         return is_first and self._may_proceed(
@@ -411,7 +326,7 @@ class LockQueue:
         )
 
     def _may_proceed(
-        self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
+        self, entry: Reservation, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
         """Return whether no conflicting request is ahead of the reservation `entry`.
 
@@ -439,23 +354,23 @@ class LockQueue:
             )
         return False
 
-    def _is_first(self, own: QueueEntry, log_time: int) -> bool:
+    def _is_first(self, own: Reservation, log_time: int) -> bool:
         # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(
-            entry.is_reservation
+            isinstance(entry, Reservation)
             and entry.precedes(own)
             and log_time <= entry.until
             and own.footprint.conflicts_with(entry.footprint)
             for entry in self._candidates(own.footprint)
         )
 
-    def _has_predecessor(self, own: QueueEntry, log_time: int) -> bool:
+    def _has_predecessor(self, own: Reservation, log_time: int) -> bool:
         return any(
             own.footprint.conflicts_with(entry.footprint)
             for entry in self._ahead(own.footprint, own, log_time)
         )
 
-    def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
+    def _start_turn(self, own: Reservation, log_time: int, last_index: int) -> None:
         """Record that `own` has reached the front of the queue."""
         own.barrier = last_index
         own.turn_at = log_time
@@ -463,9 +378,9 @@ class LockQueue:
             # An expired entry stays queued for a while, and a retry by its client renews it. Reset
             # its rank, so that the renewed entry cannot overtake `own`.
             if entry.until < log_time and own.footprint.conflicts_with(entry.footprint):
-                entry.rank = entry.first_rank = 0
+                entry.lose_priority()
 
-    def _is_unlocked(self, entry: QueueEntry) -> bool:
+    def _is_unlocked(self, entry: Reservation) -> bool:
         reads, writes, _ = entry.footprint
         locks = self._locks
         return (
@@ -476,14 +391,14 @@ class LockQueue:
 
     def release(self, ticket: bytes) -> None:
         """Cancel a reservation, if it exists. Locks are not affected."""
-        entry = self._entries.get(ticket)
+        entry = self._reservations.get(ticket)
         if entry is not None and not entry.is_released:
             # The entry stays until it expires, so that a delayed request cannot create it again.
             self._unindex(entry)
-            entry.is_released = True
+            entry.phase = ReservationPhase.RELEASED
 
     def is_reserved(self, ticket: bytes, log_time: int) -> bool:
-        entry = self._entries.get(ticket)
+        entry = self._reservations.get(ticket)
         return entry is not None and not entry.is_released and log_time <= entry.until
 
     # --- Yielding ---
@@ -497,7 +412,7 @@ class LockQueue:
         # The module's docstring explains which new locks wait for a waiter.
         if submission.HasField("prepare"):
             return any(
-                (entry.is_reservation or entry.blocks_locks or submission.may_reserve)
+                (isinstance(entry, Reservation) or entry.blocks_locks or submission.may_reserve)
                 and footprint.conflicts_with(entry.footprint)
                 for entry in ahead
             )
@@ -505,19 +420,19 @@ class LockQueue:
         # limited time, and a `decide` for as long as the reservation lasts.
         oldest = 0 if submission.HasField("decide") else log_time - WRITE_DELAY_MS_MAX
         for entry in ahead:
-            if entry.is_reservation:
+            if isinstance(entry, Reservation):
                 has_priority = entry.activated_at >= oldest
             else:
                 # Otherwise the client that has just used its reservation could commit its next
                 # transaction during every turn of the waiter.
-                has_priority = entry.is_retrying and submission.may_reserve
+                has_priority = entry.phase is WaiterPhase.RETRYING and submission.may_reserve
             if has_priority and footprint.writes.overlaps(entry.footprint.reads):
                 return True
         return False
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
         step = submission.prepare if submission.HasField("prepare") else submission.decide
-        reservation = self._entries.get(ticket_of(step.transaction.number))
+        reservation = self._reservations.get(ticket_of(step.transaction.number))
         if reservation is not None:
             return reservation
         waiter = self._waiter_of(submission, footprint)
@@ -534,8 +449,10 @@ class LockQueue:
         if footprint.is_backup:
             return
         rank = self._last_position + 1  # a request without a rank is behind all entries
-        if own is not None:
+        if isinstance(own, Reservation):
             rank = own.rank or own.first_rank or rank
+        elif own is not None:
+            rank = own.rank or rank
         for entry in self._candidates(footprint):
             is_earlier = entry.rank < rank or entry.footprint.is_backup
             if entry.rank and is_earlier and log_time <= entry.until:
@@ -545,9 +462,10 @@ class LockQueue:
         """Yield the entries that may use a key of `footprint`. The caller checks for a conflict."""
         # Released reservations are never yielded: `release` removes them from both indexes below.
         if footprint.reads.ranges or footprint.writes.ranges:
-            for entry in self._entries.values():
-                if not entry.is_released:
-                    yield entry
+            yield from self._waiters.values()
+            for reservation in self._reservations.values():
+                if not reservation.is_released:
+                    yield reservation
             return
         yield from self._with_ranges.values()
         for key in _keys_of(footprint):
@@ -560,39 +478,45 @@ class LockQueue:
         if log_time < self._prune_at:
             return
         self._prune_at = log_time + PRUNE_INTERVAL_MS
-        for entry in list(self._entries.values()):
+        for reservation in list(self._reservations.values()):
+            if log_time > reservation.until:
+                self._remove(reservation)
+        for waiter in list(self._waiters.values()):
             # An expired waiter is kept for a while to measure the interval to its next attempt.
-            kept_until = entry.until if entry.is_reservation else entry.seen_at + WAIT_MS_MAX
-            if log_time > kept_until:
-                self._remove(entry)
+            if log_time > waiter.seen_at + WAIT_MS_MAX:
+                self._remove(waiter)
 
-    def _add(self, name: Name, footprint: Footprint, log_time: int) -> QueueEntry | None:
-        """Append an entry and return it, or None if the queue is full."""
+    def _add(self, entry: QueueEntry, log_time: int) -> bool:
+        """Append `entry`, or return False if the queue is full."""
         self.prune(log_time)
+        name, footprint = entry.name, entry.footprint
         size = footprint.size_bytes()
-        if len(self._entries) >= ENTRIES_MAX or self._key_bytes + size > KEY_BYTES_MAX:
-            return None
-        entry = self._entries[name] = QueueEntry(name, footprint, self._next_position(), log_time)
+        if len(self) >= ENTRIES_MAX or self._key_bytes + size > KEY_BYTES_MAX:
+            return False
         self._key_bytes += size
-        if not entry.is_reservation:
-            self._waiters += 1
+        if isinstance(entry, Reservation):
+            self._reservations[entry.name] = entry
+        else:
+            self._waiters[footprint] = entry
         for key in _keys_of(footprint):
             self._by_key.setdefault(key, {})[name] = entry
         if footprint.reads.ranges or footprint.writes.ranges:
             self._with_ranges[name] = entry
-        return entry
+        return True
 
     def _next_position(self) -> int:
         self._last_position += 1
         return self._last_position
 
     def _remove(self, entry: QueueEntry) -> None:
-        if not entry.is_released:
-            self._unindex(entry)
-        del self._entries[entry.name]
         self._key_bytes -= entry.footprint.size_bytes()
-        if not entry.is_reservation:
-            self._waiters -= 1
+        if isinstance(entry, Waiter):
+            del self._waiters[entry.footprint]
+            self._unindex(entry)
+        else:
+            del self._reservations[entry.name]
+            if not entry.is_released:
+                self._unindex(entry)
 
     def _unindex(self, entry: QueueEntry) -> None:
         self._with_ranges.pop(entry.name, None)

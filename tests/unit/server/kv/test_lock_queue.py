@@ -9,9 +9,9 @@ from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.transactions.lock_queue import (
     ENTRIES_MAX,
-    WAIT_MS_MIN,
     WRITE_DELAY_MS_MAX,
 )
+from kvorum_server.kv.transactions.queue_entries import WAIT_MS_MIN
 from kvorum_server.replica.batching import admit
 from tests.unit.server.kv.kv_harness import Harness
 

@@ -29,7 +29,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
-from kvorum_server.kv.transactions.lock_queue import WAIT_MS_MIN
+from kvorum_server.kv.transactions.queue_entries import WAIT_MS_MIN
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.transaction_setup import (
     CONFIG,
