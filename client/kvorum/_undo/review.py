@@ -12,7 +12,7 @@ from itertools import islice
 
 from kvorum._errors import Compacted
 from kvorum._kv.timeline import Timeline
-from kvorum._undo.history import author_label
+from kvorum._undo.history import BULK_GAP_US_MAX, BULK_KEYS_MIN, author_label
 from kvorum._undo.plan import Revert
 from kvorum._undo.selection import RevertSelection
 from kvorum._undo.target import changes_between, time_of
@@ -25,9 +25,6 @@ REVIEWED_KEYS_MAX = 100_000
 OTHER_CHANGES_MAX = 10_000
 """The search for authors reads about this many unrelated changes, and then queries single keys."""
 LOOKUPS_MAX = 500
-BULK_GAP_US = 1_000_000
-"""A pause of this length ends a series of writes."""
-BULK_WRITES_MIN = 10
 LOOKBACK_US = 60_000_000
 """How far back from a target to search for the start of a bulk change."""
 
@@ -137,15 +134,15 @@ class _Target:
         # Each series that the revert undoes right after the target may have started earlier.
         bursts = {
             _series(change): _Burst(end_us)
-            async for change in changes_between(timeline, end_us - 1, end_us + BULK_GAP_US)
+            async for change in changes_between(timeline, end_us - 1, end_us + BULK_GAP_US_MAX)
             if self._distance(change) > 0 and change.item.key in keys
         }
-        # Search backwards, one `BULK_GAP_US` at a time, until each series has a pause.
+        # Search backwards, one `BULK_GAP_US_MAX` at a time, until each series has a pause.
         changes_left = REVIEWED_KEYS_MAX
         while changes_left > 0 and self.time_us - end_us < LOOKBACK_US:
             if not any(burst.reaches(end_us) for burst in bursts.values()):
                 break
-            start_us = end_us - BULK_GAP_US
+            start_us = end_us - BULK_GAP_US_MAX
             changes = [change async for change in changes_between(timeline, start_us, end_us)]
             for change in sorted(changes, key=lambda change: -change.time_us):
                 key = change.item.key
@@ -158,7 +155,7 @@ class _Target:
             end_us = start_us
             changes_left -= len(changes)
         for burst in bursts.values():
-            if burst.writes >= BULK_WRITES_MIN:
+            if burst.writes >= BULK_KEYS_MIN:
                 self.warnings.append(burst.warning(end_us, by_revision=bool(self.revision)))
 
 
@@ -174,7 +171,7 @@ class _Burst:
     writes: int = 0
 
     def reaches(self, time_us: int) -> bool:
-        return self.start_us - time_us < BULK_GAP_US
+        return self.start_us - time_us <= BULK_GAP_US_MAX
 
     def warning(self, searched_us: int, by_revision: bool) -> str:
         """Describe the burst after a search that went back to the time `searched_us`."""
@@ -189,5 +186,9 @@ class _Burst:
 
 
 def _series(change: HistoryEvent) -> tuple[str, bool]:
-    """Return a value that is equal for the puts, or the deletes, of one author."""
+    """Return a value that is equal for the puts, or the deletes, of one author.
+
+    Unlike `history.signature_of`, it joins consecutive bulk changes, such as those of a script that
+    deletes several folders. A needless warning does less harm than a partial revert.
+    """
     return author_label(change), bool(change.item.version)

@@ -14,6 +14,7 @@ from kvorum._transactions.coordinator import Coordinator
 from kvorum._transactions.round import send_round
 from kvorum._transactions.spanning import DELETED_KEYS_MAX
 from kvorum._undo import review as revert_review
+from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum_cli.commands.importing import Spool, Writer
 from kvorum_cli.commands.key_files import FileEntry
 from kvorum_cli.commands.kv import _delete_range
@@ -45,7 +46,7 @@ def test_preview_shows_time_of_revision_that_wrote_another_key(level):
 
 def test_target_inside_bulk_change_is_reported_with_its_start():
     async def program(kv):
-        keys = [f"b/{number}" for number in range(revert_review.BULK_WRITES_MIN + 2)]
+        keys = [f"b/{number}" for number in range(BULK_KEYS_MIN + 2)]
         await kv.put_many(dict.fromkeys(["b/earlier", *keys], ""))
         await kv.delete("b/earlier")
         await asyncio.sleep(2)
