@@ -43,8 +43,8 @@ FLOOD_TESTS   := tests/integration/capacity/test_grpc_bounds.py
 SCENARIOS     := tests/simulator/scenarios
 CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract
 PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/power_loss tests/deploy tests/soak tests/unit docs/examples
-# `make test` collects only these paths, which cover each main mechanism. `make test-medium` collects
-# all others, so a new file needs no entry here. Both omit the tests marked slow.
+# `make test` collects only these paths, which cover each main mechanism, and omits the tests marked slow.
+# CI collects all paths, so a new file needs no entry here.
 QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
   $(addprefix tests/unit/server/,consensus discovery kv placement \
     multigroup/test_replica_manager.py storage/test_snapshot_install.py storage/test_wal.py) \
@@ -199,10 +199,6 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 test: $(INSTALLED) ## Run the quick tests of each main mechanism (ARGS="-k name", or other paths)
 	@$(PYTEST) --numprocesses auto -m "not slow" --override-ini testpaths="$(strip $(QUICK_TESTS) $(MORE_TESTS))" $(ARGS)
 
-.PHONY: test-medium
-test-medium: $(INSTALLED) ## Run the tests that 'make test' omits, except the slow ones
-	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(addprefix --ignore=,$(QUICK_TESTS)) $(ARGS)
-
 .PHONY: test-all
 test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)
 	@$(PYTEST) --numprocesses auto $(ARGS)
@@ -213,15 +209,12 @@ simulations: $(INSTALLED) build ## Run the simulator's scenarios on the compiled
 	@$(ON_COMPILED) --numprocesses auto -m slow $(SCENARIOS) $(ARGS)
 	@$(PYTEST) --numprocesses auto -m slow tests/simulator $(addprefix --ignore ,$(CORE_TESTS) $(SCENARIOS)) $(ARGS)
 
-# These tests wait much of the time, so they get more workers than there are cores.
+# Most of these tests wait much of the time, so they get more workers than there are cores. The floods
+# saturate a node, and time out if other tests compete for the CPU.
 .PHONY: clusters
 clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
 	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) \
 	  $(addprefix --ignore ,$(CORE_TESTS) $(FLOOD_TESTS)) $(ARGS)
-
-# These tests saturate a node, and time out if other tests compete for the CPU.
-.PHONY: floods
-floods: $(INSTALLED) ## Run the tests that flood a node with gRPC calls, one at a time
 	@$(BIN)/pytest -m slow $(FLOOD_TESTS) $(ARGS)
 
 .PHONY: install
@@ -243,7 +236,7 @@ compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simu
 	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" $(CORE_TESTS) $(ARGS)
 
 .PHONY: uncompiled
-uncompiled: $(INSTALLED) ## Run the tests of 'make test' and 'make test-medium' that 'make compiled' omits
+uncompiled: $(INSTALLED) ## Run the tests that 'make compiled' omits, except the slow ones
 	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(addprefix --ignore=,$(CORE_TESTS)) $(ARGS)
 	@$(PYTEST) --numprocesses auto -m interpreted $$(grep -rl --include='*.py' mark.interpreted $(CORE_TESTS)) $(ARGS)
 

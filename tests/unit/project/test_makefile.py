@@ -78,8 +78,7 @@ def test_requested_build_installs_the_compiler_first(project: Path, arguments: s
     assert commands.index("hatchling mypy") < commands.index("hatchling build")
 
 
-def test_medium_tier_omits_exactly_the_quick_paths_and_they_exist(project: Path) -> None:
+def test_quick_paths_exist(project: Path) -> None:
     quick = re.findall(r'testpaths="(.*?)"', dry_run(project, "test"))[0].split()
-    assert re.findall(r"--ignore=(\S+)", dry_run(project, "test-medium")) == quick
     # pytest silently ignores a missing entry of testpaths.
     assert [path for path in quick if not (MAKEFILE.parent / path).exists()] == []
