@@ -228,6 +228,10 @@ class Inferences:
         is_observable = hold.owner.is_task or self._origins.get(hold, UNKNOWN).call is not None
         return hold if self.has_returned(hold) or not is_observable else None
 
+    def has_block(self, hold: Hold) -> bool:
+        """Return whether a running block will end `hold`, even if its acquirer has returned."""
+        return hold.block is not None or hold in map(self.passed_to, list(self._offers))
+
     def left_for_exit(self, block: Block, error: BaseException | None) -> Hold | None:
         """Return the offered hold that the exit of `block` must end."""
         hold = self.offered_to(block)
@@ -254,9 +258,8 @@ class Inferences:
         """Return whether `try_acquire` must fail, because `held` would hide the new hold."""
         if lock.ambiguous_releases:  # the earlier hold may have been released
             return False
-        passed = [self.passed_to(block) for block in self._offers]
         for hold in lock.awaiting_release():
-            if hold.is_disowned or self.has_generator(hold) or hold in passed:
+            if hold.is_disowned or self.has_generator(hold) or self.has_block(hold):
                 continue
             # An exclusive lock is either still taken, or was broken since its last renewal.
             is_lost_or_taken = is_exclusive or not hold.is_valid

@@ -110,8 +110,10 @@ class Ownership:
 
     def warn_if_hiding(self, lost: Hold) -> None:
         """Warn if `held` is false only because rule 4 has chosen a hold that seems forgotten."""
-        is_hiding = self.target is None and lost.entered is None and self._lock.is_holding()
-        if is_hiding and self._inferences.has_returned(lost) and not self._in_context():
+        if self.target is not None or not self._lock.is_holding():
+            return
+        is_forgotten = self._inferences.has_returned(lost) and not self._inferences.has_block(lost)
+        if is_forgotten and not self._in_context():
             warn_application(
                 f"{self._name} has several acquisitions, and one was lost but not released, so "
                 f"'held' is false although this process holds it; {REMEDY} even after a loss"

@@ -107,3 +107,24 @@ def test_lost_hold_that_has_passed_to_a_running_block_does_not_prevent_a_try():
                 await lock.release(await unrelated(lock.acquire(blocking=False)))
 
     run_client(program, partitions=1)
+
+
+def test_reported_loss_of_a_hold_in_a_running_block_neither_prevents_a_try_nor_warns():
+    async def read_held(permit):
+        return permit.held
+
+    async def program(kv):
+        permit = kv.semaphore("pool", permits=2, ttl=2).permit()
+        with pytest.raises(LockLost):  # noqa: PT012 - the exit raises
+            async with permit as target:
+                await permit.release()
+                await asyncio.shield(permit.acquire())
+                (lease,) = await kv.leases()
+                await kv.revoke_lease(lease.id)
+                await target.lost.wait()
+                token = await unrelated(permit.acquire(blocking=False))
+                assert token
+                assert not await unrelated(read_held(permit))
+                await permit.release(token)
+
+    run_client(program, partitions=1)
