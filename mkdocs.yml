@@ -26,6 +26,9 @@ markdown_extensions:
 plugins:
   - search
 
+# Released programs and alert rules link to this page.
+not_in_nav: operate/backup-and-repair.md
+
 nav:
   - Home: index.md
   - Guide:
@@ -54,7 +57,8 @@ nav:
       - operate/discovery.md
       - operate/security.md
       - operate/monitoring.md
-      - operate/backup-and-repair.md
+      - operate/backup.md
+      - operate/repair.md
       - operate/upgrades.md
       - operate/sizing.md
       - operate/disk-space.md
@@ -75,6 +79,7 @@ nav:
       - reference/errors.md
       - reference/locks.md
       - reference/queues.md
+      - reference/recovery.md
       - reference/etcd.md
       - reference/wire.md
       - reference/storage.md

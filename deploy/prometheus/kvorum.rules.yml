@@ -360,7 +360,7 @@ groups:
             The cause is disk corruption or a bug. A replica that differs from a quorum is rebuilt
             automatically. If no quorum agrees, you must intervene. 'kvorum verify' shows which
             replicas differ.
-          manual: docs/operate/backup-and-repair.md#comparing-replicas
+          manual: docs/operate/repair.md#comparing-replicas
       - alert: KvorumSnapshotsAgainAndAgain
         expr: >-
           increase(kvorum_snapshots_installed_total[6h])

@@ -249,7 +249,7 @@ async def test_a_cluster_runs_as_the_units_start_it(machines: UnitCluster) -> No
 
 def documented_restore() -> list[str]:
     """Return the commands in the manual's steps for a restore on several machines."""
-    page = (ROOT / "docs/operate/backup-and-repair.md").read_text().replace("\\\n", " ")
+    page = (ROOT / "docs/operate/backup.md").read_text().replace("\\\n", " ")
     section = page.partition("### Restore on several machines")[2].partition("\n### ")[0]
     return re.findall(r"^ +# (.+)$", section, re.MULTILINE)
 

@@ -127,7 +127,7 @@ def check_all_partitions_reachable(statuses: Sequence[NodeStatus]) -> None:
         raise Stop(
             Exit.INCOMPLETE,
             f"no reachable node holds group {', '.join(map(str, missing))}, so its keys are "
-            "unavailable; start the nodes that are down, or see docs/operate/backup-and-repair.md "
+            "unavailable; start the nodes that are down, or see docs/operate/repair.md "
             "if their data is permanently lost",
         )
 

@@ -56,7 +56,7 @@ def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> Non
         raise Stop(
             Exit.CONFLICT,
             f"replicas differ in group {', '.join(differing)}: they do not store the same data; "
-            "see docs/operate/backup-and-repair.md",
+            "see docs/operate/repair.md",
         )
     undecided = [str(comparison.group) for comparison in found if not comparison.has_quorum]
     if undecided:

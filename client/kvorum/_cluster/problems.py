@@ -245,7 +245,7 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
         yield Problem(
             "critical",
             f"no responding node holds {_partitions(groups)}; reads and writes are unavailable",
-            "start the missing nodes; if they are lost, see docs/operate/backup-and-repair.md",
+            "start the missing nodes; if they are lost, see docs/operate/repair.md",
         )
     for state, groups in leaderless.items():
         yield _leaderless(state, groups)
@@ -275,8 +275,7 @@ def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:
             "critical",
             f"no quorum for {_partitions(groups)}: {state.needed} of {_listed(state.names)} are "
             f"needed, and {_responding(state.alive)}; writes are unavailable",
-            f"start {_listed(missing, 'or')} again; if they are lost, see "
-            "docs/operate/backup-and-repair.md",
+            f"start {_listed(missing, 'or')} again; if they are lost, see docs/operate/repair.md",
         )
     return Problem(
         "critical",

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, field
 FINDINGS_MAX = 100
 """A corrupt disk can produce many findings, so a report lists this many and counts the rest."""
 
-REMEDY = 'To repair this node, see "Repair" in docs/operate/backup-and-repair.md.'
+REMEDY = "To repair this node, see docs/operate/repair.md."
 
 
 @dataclass(frozen=True, slots=True)

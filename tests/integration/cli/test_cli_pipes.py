@@ -38,7 +38,7 @@ def bash(kvorum: Shell, script: str, code: int = 0) -> str:
 @pytest.mark.slow
 def test_backup_through_pipes_is_restored_unless_truncated(kvorum: Shell) -> None:
     kvorum("put", "large", "x" * 300_000)
-    script = recipe("operate/backup-and-repair.md", "gzip")
+    script = recipe("operate/backup.md", "gzip")
     output = bash(kvorum, script)
     assert "standard input: whole and undamaged" in output
     assert "restored 1 item" in output

@@ -330,7 +330,7 @@ async def test_backup_fails_when_its_chosen_source_dies_and_a_retry_succeeds(
 
 
 def test_documented_backup_commands_exist() -> None:
-    page = Path(__file__).resolve().parents[3] / "docs/operate/backup-and-repair.md"
+    page = Path(__file__).resolve().parents[3] / "docs/operate/backup.md"
     text = page.read_text(encoding="utf-8").replace("\\\n", " ")
     commands = [line for line in text.splitlines() if line.startswith("kvorum ")]
     assert len(commands) >= 5

@@ -1,4 +1,4 @@
-"""Run the disaster recovery procedures of docs/operate/backup-and-repair.md and drills.md.
+"""Run the disaster recovery procedures of docs/operate/repair.md and drills.md.
 
 Only the ports differ. In the expected output, ``...`` matches any text, and CLUSTER_ID matches the
 cluster ID, which later commands reuse.
@@ -16,7 +16,7 @@ import pytest
 from tests.kit.cluster import eventually, free_ports
 from tests.kit.docs import run, steps
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/operate/backup-and-repair.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/operate/repair.md"
 TEXT = PAGE.read_text("utf-8") + Path(__file__).with_name("drills.md").read_text("utf-8")
 REHEARSALS = dict(re.findall(r"<!-- rehearsal: (.*?) -->\n```console\n(.*?)```", TEXT, re.DOTALL))
 PORTS = 6

@@ -375,7 +375,7 @@ def test_a_report_keeps_the_first_findings_and_counts_all() -> None:
         report.findings.add("state", None, f"row {number}")
     shown = report.as_text()
     assert "damage: state: row 99\ndamage: and 7 more" in shown
-    assert shown.endswith("docs/operate/backup-and-repair.md.\ndamaged: 107 findings")
+    assert shown.endswith("docs/operate/repair.md.\ndamaged: 107 findings")
 
 
 # --- One entry ---
