@@ -80,6 +80,7 @@ nav:
       - reference/locks.md
       - reference/queues.md
       - reference/recovery.md
+      - reference/levels.md
       - reference/etcd.md
       - reference/wire.md
       - reference/storage.md

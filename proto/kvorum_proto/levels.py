@@ -2,7 +2,7 @@
 
 Replicas of different releases must compute the same state. A new stored form, message or way to
 apply an entry therefore waits until the cluster has reached its level, and the behaviour of a
-released level never changes. See ``docs/operate/upgrades.md``.
+released level never changes. See ``docs/reference/levels.md``.
 """
 
 from typing import Final
