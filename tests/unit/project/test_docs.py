@@ -195,7 +195,7 @@ def test_changelog_has_valid_format() -> None:
     assert numbers == sorted(numbers, reverse=True), "versions must be in descending order"
     assert re.findall(r"^## \[(.+?)\] - \d{4}-\d\d-\d\d$", text, re.MULTILINE) == releases[1:]
     kinds = set(re.findall(r"^### (.+)$", text, re.MULTILINE))
-    assert kinds - {"Upgrade notes"} <= {
+    assert kinds - {"Upgrade notes", "Data loss and wrong results"} <= {
         "Added",
         "Changed",
         "Deprecated",
