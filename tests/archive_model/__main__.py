@@ -7,14 +7,22 @@ import time
 import traceback
 from collections import Counter
 
+import pytest
+
+from tests.archive_model.mutants import MUTANTS
 from tests.archive_model.scenario import check_seed
+
+PLANTS = {mutant.name: mutant.plant for mutant in MUTANTS}
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.archive_model", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="the first seed")
     parser.add_argument("--minutes", type=float, default=0, help="by default, run one seed")
+    parser.add_argument("--mutant", choices=PLANTS, help="patch this bug into the client")
     options = parser.parse_args()
+    if options.mutant:
+        PLANTS[options.mutant](pytest.MonkeyPatch())
     logging.getLogger("kvorum").setLevel(logging.ERROR)
     deadline = time.monotonic() + 60 * options.minutes
     seed = options.seed

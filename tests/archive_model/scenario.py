@@ -14,14 +14,14 @@ from kvorum._archive.lookup import NotCovered, open_archives
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import Damaged
-from kvorum_proto.backup_pb2 import BackupGroup
 from kvorum_proto.levels import ARCHIVE_LEVEL, FEATURE_LEVEL
 from kvorum_proto.times import from_microseconds, to_microseconds
-from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock
+from tests.archive_model.contents import contents_of
 from tests.archive_model.faults import Faults, Followers, UnreliableStore
-from tests.archive_model.history import History, fingerprint, merged, split_into_parts
+from tests.archive_model.history import History, merged, split_into_parts
 from tests.archive_model.restored import check_restored_cluster
-from tests.archive_model.site import EPOCH_US, Site
+from tests.archive_model.site import Site, seconds_text
+from tests.archive_model.transfers import Transfers
 from tests.archive_model.workload import SPREAD_SECONDS, Workload, stated_lease
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
@@ -33,8 +33,12 @@ CAUSES = {NotCovered: "not covered", Damaged: "damaged", InvalidArchive: "ambigu
 
 def check_seed(seed):
     """Raise an exception if the seed finds a violation. Otherwise, count what it has checked."""
+    return check_scenario(Scenario, seed) + check_scenario(Transfers, seed)
+
+
+def check_scenario(kind, seed):
     with tempfile.TemporaryDirectory(prefix="kvorum-archive-model-") as directory:
-        scenario = Scenario(seed, Path(directory))
+        scenario = kind(seed, Path(directory))
         try:
             return scenario.check()
         except Exception as error:
@@ -68,7 +72,7 @@ class Scenario:
         return random.Random(self._chance.random())
 
     def _note(self, text):
-        self.lines.append(f"{_seconds(self._site.now_us):>10} {text}")
+        self.lines.append(f"{seconds_text(self._site.now_us):>10} {text}")
 
     def check(self):
         has_neighbor = self._chance.random() < 0.15
@@ -78,7 +82,7 @@ class Scenario:
         self._site.run(self._archive_and_revert)
         self._report = inspect_archive(*open_archives(self._location), show_nothing)
         for start_us, end_us in self._report.periods:
-            self.lines.append(f"restorable: {_seconds(start_us)} to {_seconds(end_us)}")
+            self.lines.append(f"restorable: {seconds_text(start_us)} to {seconds_text(end_us)}")
         assert self._faults.has_damage or not self._report.problems, self._report.problems
         for time_us in self._times() + self._faults.save_times:
             self._check_time(time_us)
@@ -195,8 +199,8 @@ class Scenario:
         warnings = []
         to = time_us and from_microseconds(time_us)
         with archived_state(location, to, warnings.append) as state:
-            items, leases = _contents(state.file)
-        what = f"the restore of {_seconds(time_us) if time_us else 'the latest state'}"
+            items, leases = contents_of(state.file)
+        what = f"the restore of {seconds_text(time_us) if time_us else 'the latest state'}"
         assert instants, f"{what} has chosen between two clusters"
         parts = split_into_parts(items)
         matching = [
@@ -245,7 +249,7 @@ class Scenario:
         return dict(sorted(differences.items())[:3])
 
     def _check_rejection(self, error, time_us):
-        what = f"{_seconds(time_us)} is rejected"
+        what = f"{seconds_text(time_us)} is rejected"
         is_listed = any(start <= time_us <= end for start, end in self._report.periods)
         is_ambiguous = isinstance(error, InvalidArchive)
         assert is_ambiguous or not is_listed, f"{what}, although inspect lists it: {error}"
@@ -261,7 +265,7 @@ class Scenario:
         to = from_microseconds(time_us)
         try:
             with archived_state(self._location, to, lambda _: None) as state:
-                groups, _ = _contents(state.file)
+                groups, _ = contents_of(state.file)
         except ArchiveError:
             groups = None
         before = self._history.current()
@@ -269,9 +273,9 @@ class Scenario:
             with catch_warnings(action="ignore"):  # the restore's warnings are checked below
                 await kv.revert(everything=True, from_backup=self._location, to=to)
         except ArchiveError:
-            assert groups is None, f"a revert rejects {_seconds(time_us)}, but a restore does not"
+            assert groups is None, f"only a revert rejects {seconds_text(time_us)}"
             return
-        assert groups, f"a restore rejects {_seconds(time_us)}, but a revert does not"
+        assert groups, f"a restore rejects {seconds_text(time_us)}, but a revert does not"
         self._check_restore(self._location, time_us, self._instants(time_us))
         await asyncio.sleep(SPREAD_SECONDS)
         wanted = merged(groups)
@@ -280,7 +284,7 @@ class Scenario:
             # A revert leaves a key to its lease.
             if not key.startswith(b"\0") and not (wanted.get(key) or before[key])[-1]:
                 values = [one[key][0] if key in one else None for one in (after, wanted)]
-                assert values[0] == values[1], f"the revert to {_seconds(time_us)} missed {key}"
+                assert values[0] == values[1], f"the revert to {seconds_text(time_us)} missed {key}"
         self._counts["reverts: correct"] += 1
 
     def _check_restored_cluster(self):
@@ -296,26 +300,12 @@ class Scenario:
                 continue
             if contents is None:
                 continue
-            self.lines.append(f"starting a cluster from {_seconds(time_us)}")
+            self.lines.append(f"starting a cluster from {seconds_text(time_us)}")
             with archived_state(self._location, from_microseconds(time_us), len) as state:
                 directory, partitions = self._directory / "new", len(self._site.groups)
                 check_restored_cluster(self._seed, state, directory, partitions, contents, recipes)
             self._counts["restored clusters: correct"] += 1
             return
-
-
-def _contents(file):
-    """Return the fingerprints by key and the leases by id of a backup, each by partition."""
-    items, leases = {}, {}
-    for block in BackupReader(file, "the restore").blocks():
-        if isinstance(block, BackupGroup):
-            group = block.group
-            items[group], leases[group] = {}, {}
-        elif isinstance(block, ItemsBlock):
-            items[group].update((one.key, fingerprint(one)) for one in block.items())
-        else:
-            leases[group].update((one.lease, one) for one in block.leases())
-    return items, leases
 
 
 def _check_leases(what, items, leases):
@@ -327,7 +317,3 @@ def _check_leases(what, items, leases):
                 for one in leases if kind == "granted" else [group]:
                     found = leases[one].get(lease)
                     assert found and found[:4] == expected, f"{what} gives {key} the lease {found}"  # noqa: PT018
-
-
-def _seconds(time_us):
-    return f"{(time_us - EPOCH_US) / SECOND:.4f}"

@@ -30,21 +30,29 @@ EPOCH_US = 1_800_000_000 * SECOND
 DURATION_MAX = 3600 * SECOND
 
 
-class Site:
-    """A cluster of one node. `leader_error` and `follower_error` are clock errors in seconds."""
+def seconds_text(time_us):
+    return f"{(time_us - EPOCH_US) / SECOND:.4f}"
 
-    def __init__(self, seed, partitions, level=0, name=b"production"):
+
+class Site:
+    """A cluster, by default of one node. The faults affect only its first node, `node`.
+
+    `leader_error` and `follower_error` are clock errors in seconds.
+    """
+
+    def __init__(self, seed, partitions, level=0, name=b"production", nodes=1):
         config = replace(QUIET_CONFIG, initial_level=level)
-        options = scripted_options(nodes=1, config=config, partitions=partitions)
+        options = scripted_options(nodes=nodes, config=config, partitions=partitions)
         self._setup = ProcessCluster(seed, options)
         self._cluster = self._setup.cluster
         self._cluster.bootstrap.cluster_id = name.ljust(16)
         self._chance = random.Random(f"{seed} site")
         self.cluster_id = self._cluster.bootstrap.cluster_id.hex()
         self.groups = range(1, partitions + 1)
-        (self.node,) = self._cluster.nodes
+        self.nodes = self._cluster.nodes
+        self.node = self.nodes[0]
         # The simulator's checkers would report a return to a disk snapshot as a lost write.
-        self.node.is_copy = True
+        self.node.is_copy = nodes == 1
         self._cluster.turn_finished = lambda *_: self.after_turn()
         self.after_turn = lambda: None
         self.leader_error = 0
@@ -67,6 +75,8 @@ class Site:
         scheduler = self._setup.scheduler
         with self._virtual_time():
             try:
+                for node in self.nodes[1:]:
+                    node.start()
                 self.start_node()
                 process = self.spawn(main)
                 while not process.has_ended:
@@ -98,7 +108,14 @@ class Site:
 
     def set_leader_error(self, seconds):
         self.leader_error = seconds
-        self.node.wall_offset = self.now_us / SECOND + seconds - self.node.clock()
+        self.set_clock_error(self.node, seconds)
+
+    def set_clock_error(self, node, seconds):
+        node.wall_offset = self.now_us / SECOND + seconds - node.clock()
+
+    def set_jitter(self, seconds):
+        """Set the mean of the random delay that each message gets."""
+        self._cluster.network.delay_mean = int(seconds * SECOND)
 
     def set_round_trip(self, seconds):
         self._cluster.network.delay_min = int(seconds / 2 * SECOND)
@@ -112,11 +129,12 @@ class Site:
         """Replace the disk of the stopped node."""
         self.node.disk, self.node.engine = snapshot
 
-    async def _dial(self, _address, method):
+    async def _dial(self, address, method):
         await asyncio.sleep(0.001)
-        if not self.node.alive:
+        (node,) = (one for one in self.nodes if one.name == address.partition(":")[0])
+        if not node.alive:
             raise StreamBroken("connection refused")
-        return _Call(self.node, method)
+        return _Call(node, method)
 
     async def _blocking_call(self, call):
         await asyncio.sleep(self._chance.expovariate(1 / self.store_delay))

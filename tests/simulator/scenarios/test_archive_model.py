@@ -2,10 +2,19 @@
 
 import pytest
 
-from tests.archive_model.scenario import check_seed
+from tests.archive_model.mutants import MUTANTS
+from tests.archive_model.scenario import check_scenario, check_seed
+from tests.archive_model.transfers import Transfers
 
 
 @pytest.mark.parametrize("seed", range(8))
-@pytest.mark.rotated(after=2)
+@pytest.mark.rotated(after=3)
 def test_restores_and_reverts_match_the_model(seed):
     check_seed(seed)
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_model_detects_mutant(mutant, monkeypatch):
+    mutant.plant(monkeypatch)
+    with pytest.raises(AssertionError, match=mutant.violation):
+        check_scenario(Transfers, mutant.seed)
