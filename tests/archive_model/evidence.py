@@ -23,6 +23,8 @@ class Save:
     created_us: int
     shown_us: int
     follower: object
+    is_idle: bool
+    follows_gap: bool
 
 
 @dataclass(frozen=True)

@@ -11,10 +11,11 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
 from kvorum import Compacted, KvorumError
+from kvorum._archive.archiver import Archiver
 from kvorum._archive.errors import InvalidArchive
-from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.lookup import NotCovered
 from kvorum._archive.objects import show_nothing
+from kvorum._archive.options import Options
 from kvorum._archive.segment_file import SegmentReader
 from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
 from tests.archive_model.evidence import Evidence, Save
@@ -68,8 +69,14 @@ class UnreliableStore(DirectoryStore):
             self.created[name] = self._site.now_us
             if "/segments/" in name:
                 file.seek(0)
-                shown_us = SegmentReader(file, name).header.time_us
-                self._saves[name] = Save(self._site.now_us, shown_us, asyncio.get_running_loop())
+                header = SegmentReader(file, name).header
+                self._saves[name] = Save(
+                    self._site.now_us,
+                    header.time_us,
+                    asyncio.get_running_loop(),
+                    is_idle=all(bounds.floor == bounds.through for bounds in header.groups),
+                    follows_gap=header.since_us == header.time_us,
+                )
         self._throttle()  # the response is lost
         return is_created
 
@@ -327,7 +334,7 @@ class Faults:
             return True
         if isinstance(error, InvalidArchive) and self.evidence().may_have_shown(time_us):
             return True
-        saves = self._store.times("segments")
+        saves = self._store.saves()
         bases = self._store.times("bases")
         excuses = list(self._excuses)
         for created_us, damaged_us in self._damages:
@@ -341,8 +348,12 @@ class Faults:
 
 def _covers(excuse, saves, time_us):
     # A save holds the state of a time between the previous save and its own.
-    before = bisect_left(saves, excuse.start_us) - 2
-    after = bisect_left(saves, excuse.end_us) + 1
-    start_us = saves[before] if before >= 0 else -math.inf
-    end_us = saves[after] if after < len(saves) else math.inf
+    times = [save.created_us for save in saves]
+    before = bisect_left(times, excuse.start_us) - 2
+    after = bisect_left(times, excuse.end_us) + 1
+    # A step that finds a gap stores two segments: the preceding idle step, and then its own.
+    if after < len(saves) and saves[after - 1].is_idle and saves[after].follows_gap:
+        after += 1
+    start_us = times[before] if before >= 0 else -math.inf
+    end_us = times[after] if after < len(times) else math.inf
     return start_us <= time_us <= end_us
