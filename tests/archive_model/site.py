@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum._archive import change_feed, follower, reporter
+from kvorum._archive import archiver, bases, change_feed, reporter, retention
 from kvorum._client import AsyncClient
 from kvorum._cluster import backup
 from kvorum._io.environment import Environment
@@ -152,11 +152,11 @@ class Site:
             monotonic=monotonic,
         )
         with pytest.MonkeyPatch.context() as patch:
-            for module in (follower, reporter, change_feed, backup):
+            for module in (archiver, bases, reporter, change_feed, backup):
                 patch.setattr(module, "time", clocks)
             for module in (change_feed, backup):
                 patch.setattr(module, "boot_time", monotonic)
-            for module in (follower, sources):
+            for module in (archiver, bases, retention, sources):
                 patch.setattr(module, "in_daemon_thread", self._blocking_call)
             yield
 

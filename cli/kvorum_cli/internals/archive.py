@@ -1,9 +1,10 @@
 """The parts of the SDK's private archive package that the CLI uses."""
 
+from kvorum._archive.archiver import Archiver
 from kvorum._archive.change_feed import ChangeFeed
-from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.inspection import Report, inspect_archive
 from kvorum._archive.lookup import is_archive, open_archives, open_store, time_text
+from kvorum._archive.options import Options
 from kvorum._archive.reporter import reported_location
 from kvorum._archive.state import ArchivedState, archived_state
 

@@ -188,6 +188,21 @@ class Tail:
             header.base.CopyFrom(last.base)
             header.bytes_since_base = last.bytes_since_base + self.last.size_bytes
 
+    def assert_next(self, header: SegmentHeader) -> None:
+        """Check that `header` can follow this tail. A stored segment cannot be corrected."""
+        assert header.number == self.number, "the segment has another number"
+        assert header.since_us <= header.time_us, "the segment ends before it starts"
+        assert header.base.file.name, "the segment has no base"
+        assert header.base.first_segment <= header.number, "the base follows the segment"
+        assert 0 < header.oldest_segment <= header.base.first_segment, "the base would expire"
+        if self.problem:
+            assert not header.previous, "a chain with a problem must not be continued"
+            assert header.since_us == header.time_us, "the times of a gap must not be restorable"
+            return
+        assert header.previous == self.last.checksum, "the segment continues another tail"
+        for bounds, before in zip(header.groups, self.last.header.groups, strict=True):
+            assert bounds.after == before.through, "the segment omits or repeats changes"
+
     def needs(self, header: SegmentHeader) -> bool:
         """Return whether the next segment, `header`, adds enough to be stored."""
         last = self.last.header

@@ -16,6 +16,8 @@ from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
 from kvorum_proto.wire.backup_file import ItemsBlock
 
 DAY_US = 86_400_000_000
+UPKEEP_SECONDS = 600
+"""The longest pause between maintenance runs, and between attempts to save a base."""
 DEFAULT_KEEP_US = 30 * DAY_US
 IDLE_BASE_US = 7 * DAY_US
 """The time between the bases of an idle cluster. Such a cluster still gets segments, and a restore

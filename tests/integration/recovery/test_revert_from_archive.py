@@ -11,8 +11,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvorum import ArchiveError, Client, Compacted, InvalidRequest, KeyNotFound
-from kvorum._archive.follower import Archiver, Options
+from kvorum._archive.archiver import Archiver
 from kvorum._archive.objects import show_nothing
+from kvorum._archive.options import Options
 from kvorum._archive.store import DirectoryStore
 from kvorum._undo.sources import ReadProgress
 from kvorum_proto.threads import in_daemon_thread

@@ -9,11 +9,12 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from kvorum._archive.follower import Archiver, Options
+from kvorum._archive.archiver import Archiver
 from kvorum._archive.inspection import inspect_archive
 from kvorum._archive.lookup import locate, open_archives
 from kvorum._archive.merge import Merge
 from kvorum._archive.objects import show_nothing
+from kvorum._archive.options import Options
 from kvorum._archive.store import DirectoryStore, StoreFull
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock, LeasesBlock
 from tests.kit.cluster import python_path, reusable_cluster

@@ -9,13 +9,14 @@ from contextlib import closing, suppress
 
 import pytest
 
+from kvorum._archive.actions import Action, next_action
 from kvorum._archive.change_feed import Cut
 from kvorum._archive.change_search import ChangeSearch
 from kvorum._archive.changes import SelectedChanges
 from kvorum._archive.clocks import was_clock_set
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.lookup import Index, NotCovered, is_archive, locate
-from kvorum._archive.objects import Archive, segment_name
+from kvorum._archive.objects import Archive, ArchiveSegment, segment_name
 from kvorum._archive.s3_store import S3Store, reason_of
 from kvorum._archive.segment_file import SegmentReader, SegmentWriter
 from kvorum._archive.segment_times import SegmentTimes
@@ -364,3 +365,19 @@ def test_bad_arguments_are_rejected(command, words, tmp_path, monkeypatch, capsy
     assert words in error
     assert "hunter2" not in error
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("problem", "is_damaged", "base_segment", "has_idle_step", "action"),
+    [
+        ("", False, None, True, Action.SAVE_CHANGES),
+        ("a gap", False, 7, True, Action.SAVE_IDLE_STEP),
+        ("a lost segment", True, None, True, Action.SAVE_BASE),
+        ("a gap", False, 6, False, Action.SAVE_BASE),
+        ("a gap", False, 7, False, Action.SAVE_CHANGES),
+    ],
+)
+def test_next_action_depends_on_the_tail(problem, is_damaged, base_segment, has_idle_step, action):
+    tail = Tail(7, ArchiveSegment(SegmentHeader(number=6), b"", 0, []), problem, is_damaged)
+    new = base_segment and NewBase(ArchiveBase(first_segment=base_segment), [1])
+    assert next_action(tail, new, has_idle_step=has_idle_step) is action

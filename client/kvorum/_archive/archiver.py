@@ -12,36 +12,37 @@ an archive: the store accepts each segment number only once, and the loser reads
 
 import asyncio
 import io
-import math
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from functools import partial
 from typing import BinaryIO, NoReturn
 
+from kvorum._archive.actions import Action, next_action
+from kvorum._archive.bases import BaseSaver
 from kvorum._archive.change_feed import ChangeFeed, Cut
 from kvorum._archive.clocks import interrupted_groups
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import archived_clusters, time_text
 from kvorum._archive.merge import scratch_errors
 from kvorum._archive.objects import Archive, Show, show_nothing
+from kvorum._archive.options import Options
 from kvorum._archive.reporter import Reporter
+from kvorum._archive.retention import Retention
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.segment_times import SegmentTimes
-from kvorum._archive.store import Damaged, Store, StoreFailed, StoreFull
+from kvorum._archive.store import Damaged, Store, StoreFull
 from kvorum._archive.tail import NewBase, Tail, append
 from kvorum._archive.upkeep import (
-    DAY_US,
-    DEFAULT_KEEP_US,
+    UPKEEP_SECONDS,
     check_store,
-    inherited_keep_us,
     is_base_due,
-    oldest_needed,
     replay_problem,
 )
-from kvorum._cluster.backup import BackupMethods, saving_backup
+from kvorum._cluster.backup import BackupMethods
 from kvorum._errors import (
     Compacted,
     KvorumError,
@@ -49,29 +50,34 @@ from kvorum._errors import (
     Unauthenticated,
     WrongCluster,
 )
-from kvorum_proto.amounts import human_size
-from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
+from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.quoting import as_typed
 from kvorum_proto.threads import in_daemon_thread
 
 FINISH_SECONDS = 8
 """The time limit for the last segment. Docker sends SIGKILL ten seconds after SIGTERM."""
-UPKEEP_SECONDS = 600
-"""The longest pause between maintenance runs, and between attempts to save a base."""
 RETRY_SECONDS = 1.0
 
 
-@dataclass(frozen=True, slots=True)
-class Options:
-    keep_seconds: float | None
-    """The retention period. With None, `inherited_keep_us` chooses it."""
-    interval_seconds: float
-    """The time between the starts of two steps."""
-    report: Callable[[str, str], None]
-    """Receives the name and the text of each event to log."""
-    progress: Callable[[str], AbstractContextManager[Show]]
-    """Opens a progress bar with the given label."""
+class _State(Enum):
+    """The values are the names of the reported events."""
+
+    CONNECTED = ""
+    STARTING = "starting"
+    CATCHING_UP = "catching_up"
+    FOLLOWING = "following"
+    STANDBY = "standby"
+    RETRYING = "retrying"
+
+
+class _Outcome(Enum):
+    """The result of an attempt to write a segment."""
+
+    STORED = auto()
+    TAIL_CHANGED = auto()
+    NEEDS_IDLE_STEP = auto()
+    """The changes have revealed a gap, before which the last idle step must be stored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,53 +90,23 @@ class _Draft:
     new: NewBase | None
 
 
-class _BaseBackoff:
-    """Delays repeated bases after a `Tail.problem`, because each pauses writers and takes space."""
-
-    def __init__(self, first_seconds: float) -> None:
-        self._first_seconds = first_seconds
-        self._delay_seconds = 0.0
-        self._ended = -math.inf
-
-    @contextmanager
-    def attempt(self, problem: str) -> Iterator[None]:
-        """Raise `ArchiveError` if the previous attempt was too recent."""
-        overdue = time.monotonic() - self._ended - self._delay_seconds
-        if overdue < 0:
-            wait = f"waiting {self._delay_seconds:g} s between full backups"
-            raise ArchiveError(f"{problem}; {wait}")
-        if overdue > UPKEEP_SECONDS:  # the first attempt, or the first after a long time
-            self._delay_seconds = 0
-        else:
-            previous = self._delay_seconds or self._first_seconds
-            self._delay_seconds = min(UPKEEP_SECONDS, 2 * previous)
-        try:
-            yield
-        finally:
-            self._ended = time.monotonic()
-
-
 class Archiver:
     """Appends segments. A second task saves bases and deletes expired objects."""
 
     def __init__(
         self, client: BackupMethods, archive: Archive, tail: Tail, options: Options
     ) -> None:
-        self._client = client
         self._feed = ChangeFeed(client)
         self._reporter = Reporter(self._feed, archive.store.location, options.interval_seconds)
         self._archive = archive
-        self._tail = tail
         self._options = options
+        self._bases = BaseSaver(client, archive, options)
+        self._retention = Retention(archive, self._reporter, options)
+        self._state = _State.CONNECTED
+        self._state_text = ""
+        self._tail = tail
         self._new: NewBase | None = None
         """The base that the next segments should name."""
-        self._oldest = 0
-        """The `oldest_segment` to record in the next segment, or 0 to keep the current one."""
-        self._saving = asyncio.Lock()
-        self._state = ""
-        """The last state that `_enter` has reported, such as "following" or "retrying"."""
-        self._state_text = ""
-        self._backoff = _BaseBackoff(options.interval_seconds)
         self._is_tail_suspect = False
         """Whether the next step must list the archive, instead of checking only its end."""
         self._is_chain_verified = False
@@ -143,8 +119,6 @@ class Archiver:
         """The latest idle step after the last segment, stored only if a gap follows."""
         self._unconfirmed: _Draft | None = None
         """An upload that may have succeeded although it was not acknowledged."""
-        self._keep_us = DEFAULT_KEEP_US
-        self._has_delete_failed = False
 
     @classmethod
     async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Archiver":
@@ -155,7 +129,7 @@ class Archiver:
         try:
             await in_daemon_thread(lambda: check_store(store))
         except StoreFull:
-            await archiver._free_space()
+            await archiver._retention.free_space(tail.last.header)
             await in_daemon_thread(lambda: check_store(store))
         if archiver._tail.number == 1:  # no segment exists yet
             await archiver._check_new_archive()
@@ -219,7 +193,7 @@ class Archiver:
             except WrongCluster:
                 raise
             except KvorumError as error:
-                self._enter("retrying", f"{error}; retrying")
+                self._enter(_State.RETRYING, f"{error}; retrying")
                 # While a store rejects writes, each attempt reads the growing backlog again.
                 backoff = max(interval, time.monotonic() - started)
                 is_lasting = isinstance(error, ArchiveError | Unauthenticated | PermissionDenied)
@@ -230,13 +204,15 @@ class Archiver:
         """Archive the changes up to now, unless another archiver is doing so."""
         has_other_archiver = await self._refresh_tail()
         if has_other_archiver and not self._tail.problem:
-            return self._enter("standby", "another follower is writing the archive; standing by")
+            return self._enter(
+                _State.STANDBY, "another follower is writing the archive; standing by"
+            )
         await self._check_chain()
         try:
             await self._append()
         except StoreFull:
-            if self._state != "retrying":  # once per outage, not for each retry
-                await self._free_space()
+            if self._state is not _State.RETRYING:  # once per outage, not for each retry
+                await self._retention.free_space(self._tail.last.header)
             raise
         except Compacted:
             # Only a base that is saved after the compaction can continue the archive. If the tail
@@ -248,7 +224,7 @@ class Archiver:
                 gap = f"the changes after {end} were compacted, so the archive has a gap"
                 self._tail = replace(self._tail, problem=gap)
             if unused:
-                await self._discard(unused.base)
+                await self._bases.discard(unused.base)
             await self._append()
 
     async def _refresh_tail(self) -> bool:
@@ -349,59 +325,62 @@ class Archiver:
     async def _append(self) -> None:
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
         await self._check_history(cut)
-        problem = self._tail.problem
-        # A gap follows, and would start at the last stored segment. The idle step proves that
-        # nothing changed for some time after that segment, so storing the step keeps that time
-        # restorable. A damaged chain could not restore it anyway.
-        if problem and self._idle and not self._tail.is_damaged:
-            if not await self._save_idle(self._idle):
-                return
-            self._tail = replace(self._tail, problem=problem)  # storing has replaced the tail
         tail = self._tail
         if tail.is_damaged:
             self._reporter.add_damage(tail.problem)
             # The next regular report follows the new base, which may take long or fail.
             if self._reporter.has_damage and tail.last.header.number:
-                await self._reporter.send(tail.last.header.time_us, self._keep_us)
-        # The base of a failed attempt can be reused until another segment is appended.
-        has_base = self._new is not None and self._new.base.first_segment == tail.number
-        if tail.problem and not has_base:
-            self._new = None
-            with self._backoff.attempt(tail.problem):
-                self._enter("starting", f"{tail.problem}; saving a full backup")
-                self._new = await self._save_base()
-            cut = await self._feed.cut()  # the segment must not end before its base
+                await self._reporter.send(tail.last.header.time_us, self._retention.keep_us)
+        while True:
+            match next_action(self._tail, self._new, has_idle_step=self._idle is not None):
+                case Action.SAVE_IDLE_STEP:
+                    if not await self._save_idle():
+                        return
+                    # Storing has replaced the tail, but its problem remains.
+                    self._tail = replace(self._tail, problem=tail.problem)
+                case Action.SAVE_BASE:
+                    self._new = None
+                    with self._bases.attempt(tail.problem):
+                        self._enter(_State.STARTING, f"{tail.problem}; saving a full backup")
+                        self._new = await self._bases.save(self._tail.number)
+                    cut = await self._feed.cut()  # the segment must not end before its base
+                case Action.SAVE_CHANGES:
+                    break
         if await self._save_segment(cut):
             every = f"every {self._options.interval_seconds:g} s"
-            self._enter("following", f"saving the changes to {self._archive.location} {every}")
+            self._enter(_State.FOLLOWING, f"saving the changes to {self._archive.location} {every}")
 
     async def _save_segment(self, cut: Cut, *, even_if_idle: bool = False) -> bool:
         """Complete the archive up to `cut`. Return False if another archiver was first.
 
         Unless `even_if_idle` is set, an idle step is not stored, but kept as `_idle`.
         """
-        await self._update_keep()
-        header = self._tail.next_header(cut, self._new, self._oldest, self._earlier_cut)
+        await self._retention.update_keep(self._tail.last.header)
+        header = self._tail.next_header(cut, self._new, self._retention.oldest, self._earlier_cut)
         header.cluster_id = bytes.fromhex(self._archive.cluster)
-        header.keep_us = self._keep_us
+        header.keep_us = self._retention.keep_us
         draft = _Draft(header, self._tail, cut, self._new)
         if even_if_idle or self._tail.needs(header):
-            if not await self._write(draft):
-                return False
-            if self._tail.last.header is not header:  # `_write` has stored `_idle` instead
+            outcome = await self._write(draft)
+            if outcome is _Outcome.NEEDS_IDLE_STEP and await self._save_idle():
                 return await self._save_segment(cut, even_if_idle=even_if_idle)
+            if outcome is not _Outcome.STORED:
+                return False
         else:
             self._idle = draft
             self._earlier_cut = self._earlier_cut or cut
-        await self._reporter.send(cut.time_us, self._keep_us)
+        await self._reporter.send(cut.time_us, self._retention.keep_us)
         return True
 
-    async def _save_idle(self, idle: _Draft) -> bool:
+    async def _save_idle(self) -> bool:
+        idle = self._idle
+        assert idle is not None, "no idle step follows the last segment"
         file = io.BytesIO()
         return await self._store(idle, file, SegmentWriter(file, idle.header).finish())
 
     async def _store(self, draft: _Draft, file: BinaryIO, checksum: bytes) -> bool:
         """Append the segment in `file`. Return False if the archive has another tail by now."""
+        draft.tail.assert_next(draft.header)
         is_intact = partial(draft.tail.is_intact, self._archive)
         # A segment that continues the tail is useless if the tail has been lost or replaced.
         if draft.header.previous and not await in_daemon_thread(is_intact):
@@ -417,7 +396,7 @@ class Archiver:
 
     def _note_stored(self, draft: _Draft) -> None:
         self._earlier_cut = draft.cut
-        self._oldest = 0
+        self._retention.oldest = 0
         self._idle = None
         self._unconfirmed = None
         if self._new is draft.new:  # otherwise `renew_base` finished during the write
@@ -431,34 +410,22 @@ class Archiver:
             times = f"{time_text(last_us)} and {time_text(header.time_us)}"
             self._options.report("warning", f"a clock was set between the saves at {times}")
 
-    async def _update_keep(self) -> None:
-        if self._options.keep_seconds is not None:
-            self._keep_us = int(self._options.keep_seconds * 1e6)
-            return
-        if not self._tail.last.header.number:
-            return  # the segments may be only temporarily unreadable, so keep their retention
-        keep_us = await in_daemon_thread(
-            lambda: inherited_keep_us(self._archive, self._tail.last.header)
-        )
-        if keep_us != self._keep_us:
-            self._keep_us = keep_us
-            text = f"keeping the archive's retention of {keep_us / DAY_US:g} days"
-            self._options.report("retention", f"{text}; --keep changes it")
-
-    async def _write(self, draft: _Draft) -> bool:
-        """Store `draft`. If it has a gap that follows an idle step, store that step instead."""
+    async def _write(self, draft: _Draft) -> _Outcome:
+        """Read the changes of `draft`, and store it."""
         header = draft.header
         is_behind = header.time_us - header.since_us > UPKEEP_SECONDS * 1e6
-        if is_behind and self._state != "retrying":
-            self._enter("catching_up", f"reading the changes since {time_text(header.since_us)}")
-        # Routine steps need no progress bar, and `_save_base` may be showing its own.
-        is_quiet = self._state == "following" or self._saving.locked()
+        if is_behind and self._state is not _State.RETRYING:
+            self._enter(
+                _State.CATCHING_UP, f"reading the changes since {time_text(header.since_us)}"
+            )
+        # Routine steps need no progress bar, and a new base may be showing its own.
+        is_quiet = self._state is _State.FOLLOWING or self._bases.is_saving
         bar = nullcontext(show_nothing) if is_quiet else self._options.progress("catching up")
         with scratch_errors(None), tempfile.TemporaryFile() as file, bar as show:
             times = SegmentTimes(draft.tail.last.header, header, draft.cut, self._earlier_cut)
             checksum = await self._copy_changes(file, header, times.add, show)
             if self._idle and times.has_gap and not draft.tail.problem:
-                return await self._save_idle(self._idle)
+                return _Outcome.NEEDS_IDLE_STEP
             if times.update_header():
                 # The changes have revealed a gap. The header is the first block, and the checksums
                 # of all later blocks depend on it, so the whole file is written again.
@@ -466,7 +433,8 @@ class Archiver:
                 checksum = await self._copy_changes(file, header, lambda *_: None, show)
             if not await self._feed.continues(header.groups):
                 raise ArchiveError("the cluster lost changes while they were being read")
-            return await self._store(draft, file, checksum)
+            is_stored = await self._store(draft, file, checksum)
+            return _Outcome.STORED if is_stored else _Outcome.TAIL_CHANGED
 
     async def _copy_changes(
         self,
@@ -484,46 +452,9 @@ class Archiver:
                 show(f"partition {group} of {len(header.groups)}", file.tell(), None)
         return writer.finish()
 
-    async def _discard(self, base: ArchiveBase) -> None:
-        # The store may forbid deletes. A base that no segment names is harmless.
-        with suppress(StoreFailed):
-            await in_daemon_thread(lambda: self._archive.delete(base.file.name))
-
-    async def _save_base(self) -> NewBase:
-        base = ArchiveBase(first_segment=self._tail.number, time_us=time.time_ns() // 1000)
-        async with self._saving:
-            with (
-                scratch_errors(None),
-                tempfile.TemporaryFile() as file,
-                self._options.progress("saving") as show,
-            ):
-                async with saving_backup(
-                    self._client._caller, file, lambda _, size_bytes: show("", size_bytes, None)
-                ) as saved:
-                    base.revisions.extend(revision for _, revision in saved.revisions)
-                    ends = [SegmentGroup(through=revision) for revision in base.revisions]
-                    await self._feed.add_digests(ends)
-                    show("uploading", saved.size_bytes, None)
-                    await self._upload(base, file, saved.checksum, show)
-        size = human_size(saved.size_bytes)
-        self._options.report("base", f"saved the full backup {base.file.name}, {size}")
-        return NewBase(base, list(base.revisions), ends)
-
-    async def _upload(self, base: ArchiveBase, file: BinaryIO, checksum: bytes, show: Show) -> None:
-        """Store and verify `file`, and make it the file of `base`."""
-        archive = self._archive
-        base.file.CopyFrom(
-            await in_daemon_thread(lambda: archive.add("bases", base.first_segment, file, checksum))
-        )
-        try:
-            await in_daemon_thread(lambda: archive.verify(base, show))
-        except ArchiveError:
-            await self._discard(base)
-            raise
-
     async def _keep_maintaining(self) -> NoReturn:
         while True:
-            await self._until(lambda: self._state == "following")
+            await self._until(lambda: self._state is _State.FOLLOWING)
             # A full store must not prevent the deletions that would free it.
             for task in (self.expire, self._renew_base_if_due):
                 try:
@@ -531,16 +462,18 @@ class Archiver:
                 except KvorumError as error:
                     self._options.report("warning", f"{error}; retrying later")
             # With a very short retention, objects expire sooner than `UPKEEP_SECONDS`.
-            await asyncio.sleep(min(UPKEEP_SECONDS, self._keep_us / 1e6 / 2))
+            await asyncio.sleep(min(UPKEEP_SECONDS, self._retention.keep_us / 1e6 / 2))
 
     async def _renew_base_if_due(self) -> None:
         now_us = time.time_ns() // 1000
-        if self._new is None and is_base_due(self._tail.last.header, now_us, self._keep_us):
+        if self._new is None and is_base_due(
+            self._tail.last.header, now_us, self._retention.keep_us
+        ):
             await self.renew_base()
 
     async def renew_base(self) -> None:
         """Save a base for the following segments, and compare it with a replay of the archive."""
-        new = await self._save_base()
+        new = await self._bases.save(self._tail.number)
         # The comparison replays the segments up to the base's revisions, so it must wait for them.
         while self._tail.problem or not new.precedes(self._tail.last.header):
             await asyncio.sleep(self._options.interval_seconds)
@@ -565,44 +498,14 @@ class Archiver:
         # A step checks only the end of the archive. It would notice neither a deleted segment in
         # the middle, nor that the number after its tail has expired during a long pause.
         self._is_tail_suspect = bool(listed.problem) or listed.number > self._tail.number
-        await self._delete_before(listed.last.header.oldest_segment, numbers)
-        await self._choose_oldest(numbers)
-
-    async def _free_space(self) -> None:
-        """Delete expired objects before a segment marks them, because a segment needs space too."""
-        if numbers := await in_daemon_thread(self._archive.numbers):
-            await self._choose_oldest(numbers)
-            await self._delete_before(self._oldest, numbers)
-
-    async def _choose_oldest(self, numbers: list[int]) -> None:
-        await self._update_keep()
-        keep_us = self._keep_us
-        try:
-            self._oldest = await in_daemon_thread(
-                lambda: oldest_needed(self._archive, keep_us, numbers)
-            )
-        except Damaged as damage:
-            self._reporter.add_damage(str(damage))
-            raise
-
-    async def _delete_before(self, oldest: int, numbers: list[int]) -> None:
-        try:
-            deleted = await in_daemon_thread(lambda: self._archive.delete_before(oldest, numbers))
-        except StoreFailed as error:
-            # A bucket may forbid deletes on purpose, so the warning is not repeated.
-            if not self._has_delete_failed:
-                self._options.report("warning", f"expired objects are not deleted: {error}")
-            self._has_delete_failed = True
-            return
-        self._has_delete_failed = False
-        if deleted:
-            self._options.report("expired", f"deleted {deleted} expired objects")
+        await self._retention.delete_before(listed.last.header.oldest_segment, numbers)
+        await self._retention.choose_oldest(self._tail.last.header, numbers)
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
             await asyncio.sleep(self._options.interval_seconds)
 
-    def _enter(self, state: str, text: str) -> None:
+    def _enter(self, state: _State, text: str) -> None:
         if (self._state, self._state_text) != (state, text):
             self._state, self._state_text = state, text
-            self._options.report(state, text)
+            self._options.report(state.value, text)
