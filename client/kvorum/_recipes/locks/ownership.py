@@ -213,9 +213,9 @@ class Ownership:
         holds = self._visible(self._lock.claimed())
         if not holds:
             raise self.not_held()
-        block = holds[-1].entered
-        is_only_manual = len(holds) == 1 and block is not None and block.is_manual
-        if self.target is not None or is_only_manual:
+        is_manual = all(hold.entered is not None and hold.entered.is_manual for hold in holds)
+        is_unambiguous = len({hold.contender for hold in holds}) == 1
+        if self.target is not None or (is_manual and is_unambiguous):
             return holds[-1:]
         if any(hold.is_valid for hold in holds):
             raise InvalidRequest(

@@ -140,6 +140,16 @@ def test_other_thread_releases_a_leadership_that_a_stack_has_entered(blocking, i
         assert successor.held
 
 
+def test_other_thread_releases_each_manual_entry_of_a_reentrant_lock(blocking):
+    lock = blocking.lock("entered twice", reentrant=True)
+    lock.__enter__()
+    lock.__enter__()
+    in_other_thread(lock.release)
+    assert lock.locked()
+    in_other_thread(lock.release)
+    assert not lock.locked()
+
+
 def test_other_thread_releases_through_the_target_of_a_statement(blocking):
     permit = blocking.semaphore("targets", permits=2).permit()
     with permit as first, permit as second:
