@@ -121,6 +121,15 @@ def exit_ends_only_its_own_hold(difference):
     return is_exit and is_rejected and difference.follows("release", "release_if_held")
 
 
+def exit_keeps_the_hold_of_another_actor(difference):
+    """In both releases, the exit of a released block can end the hold of another actor's child."""
+    step = difference.step
+    acquisitions = [each for each in difference.script.steps if each.action in ACQUISITIONS]
+    is_rejected = step.action == "exit" and difference.new.error == "InvalidRequest"
+    is_kept = len(difference.old.holders) < len(difference.new.holders)
+    return is_rejected and is_kept and acquisitions[-1].actor != step.actor
+
+
 def loss_is_reported(difference):
     """0.5.0 misses some losses, such as a break that only the release of an exit reveals."""
     was_reported = difference.alternative is None or not difference.alternative.is_clean
@@ -250,6 +259,7 @@ ACCEPTED = (
     target_stands_for_its_hold,
     bystander_cannot_release_a_statement,
     exit_ends_only_its_own_hold,
+    exit_keeps_the_hold_of_another_actor,
     loss_is_reported,
     statement_is_not_exited_in_place_of_an_entry,
     decorator_shares_its_object,
