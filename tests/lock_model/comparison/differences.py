@@ -232,8 +232,8 @@ def generator_prefers_holds_of_its_caller(difference):
 def statement_does_not_follow_its_generator(difference):
     """The hold of a `with` statement stays in the context that entered it, if its generator moves.
 
-    Elsewhere, only the target and the exit find that hold. In that context, it is also the hold of
-    the code that has suspended the generator.
+    Elsewhere, only the target and the exit find that hold, and `owned` is false. In that context,
+    it is also the hold of the code that has suspended the generator.
     """
     steps = difference.script.steps
     for index, entry in enumerate(steps):
@@ -244,7 +244,8 @@ def statement_does_not_follow_its_generator(difference):
         has_moved = any((step.actor, step.via) != (entry.actor, "direct") for step in inside)
         is_acquired_again = any(step.action in ACQUISITIONS for step in inside[1:])
         is_found = difference.step.subject == entry.number or difference.step.action == "exit"
-        if has_moved and (is_acquired_again or not is_found):
+        reads_owned = difference.step.action in ("owned", "release_if_owned")
+        if has_moved and (is_acquired_again or reads_owned or not is_found):
             return True
         is_suspended = len(inside) == len(later) and difference.step.generator != entry.generator
         if is_suspended and not is_found and difference.version == "0.6.0":
