@@ -77,6 +77,7 @@ nav:
           - reference/sdk/administration.md
       - reference/cli.md
       - reference/errors.md
+      - reference/client.md
       - reference/transactions.md
       - reference/locks.md
       - reference/queues.md
