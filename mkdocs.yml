@@ -81,6 +81,7 @@ nav:
       - reference/transactions.md
       - reference/locks.md
       - reference/queues.md
+      - reference/recipes.md
       - reference/recovery.md
       - reference/levels.md
       - reference/etcd.md
