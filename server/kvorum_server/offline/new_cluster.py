@@ -37,7 +37,7 @@ from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import locked_log, write_records
 from kvorum_server.offline.torn_transactions import PartitionTransactions, torn_transactions
 from kvorum_server.offline.verify import state_of, verify
-from kvorum_server.storage.data_directory import has_database, has_log, quarantines
+from kvorum_server.storage.data_directory import STATE_DIRECTORY, has_database, has_log, quarantines
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import (
@@ -169,9 +169,14 @@ def _bootstrap_of(data: Path, check: LogCheck) -> Bootstrap:
     if check.reading.state.bootstrap is not None:
         return Bootstrap.FromString(check.reading.state.bootstrap)
     if found := quarantines(data):
+        name = found[-1].name
+        moves = f"move its {name} to {data}"
+        # A state on a separate disk cannot move into the quarantine of the log.
+        if (data / STATE_DIRECTORY / name).is_dir():
+            moves += f" and its {STATE_DIRECTORY}/{name} to {data / STATE_DIRECTORY}"
         raise ToolError(
             f"the node in {data} has quarantined its data; to recover from that data, rename "
-            f"{data}, move its {found[-1].name} to {data}, and run this command again"
+            f"{data}, {moves}, and run this command again"
         )
     raise ToolError(
         f"the node in {data} belongs to no cluster yet, so there is nothing to recover; "

@@ -242,6 +242,25 @@ def test_quarantined_node_is_recovered_as_the_error_advises(data):
     assert served(data) == KEYS
 
 
+def test_quarantined_node_with_a_state_disk_is_recovered_as_the_error_advises(data, monkeypatch):
+    def rename(source, target, rename=os.rename):
+        if source == data / "state":
+            raise OSError(errno.EBUSY, "a mount point cannot be renamed")
+        rename(source, target)
+
+    flip(data, value_of(KEYS[10]))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "rename", rename)
+        start_log(data, may_join=True).close()
+    with pytest.raises(ToolError, match=f"its state/quarantine-1 to {data}/state,"):
+        recover(data)
+    old = data.rename(data.with_name("old"))
+    (old / "quarantine-1").rename(data)
+    (old / "state/quarantine-1").rename(data / "state")
+    recover(data)
+    assert served(data) == KEYS
+
+
 @pytest.mark.parametrize("function", ["replace", "unlink"])
 def test_interrupted_recovery_cannot_start_and_can_be_repeated(data, monkeypatch, function):
     flip(data, value_of(KEYS[10]))
