@@ -35,6 +35,7 @@ from kvorum_server.offline.partition_ends import archive_lines, end_lines, end_t
 from kvorum_server.offline.replay import replayed_catalog, replayed_partition
 from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import locked_log, write_records
+from kvorum_server.offline.stored_groups import UNKNOWN_CLUSTER_ID
 from kvorum_server.offline.torn_transactions import PartitionTransactions, torn_transactions
 from kvorum_server.offline.verify import state_of, verify
 from kvorum_server.storage.data_directory import STATE_DIRECTORY, has_database, has_log, quarantines
@@ -443,8 +444,13 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
         "",
         "UNREADABLE DATA IS LOST:",
         *(f"  {line}" for line in survivor_state.unreadable),
-        "To copy it from other nodes, run this command again with --also DIRECTORY for each.",
     ]
+    archive = "ARCHIVE"
+    if old.cluster_id != UNKNOWN_CLUSTER_ID:
+        archive += f"/{old.cluster_id.hex()}"
+        unreadable.append(
+            "To copy it from other nodes, run this command again with --also DIRECTORY for each."
+        )
     upgrade = [
         "",
         f"The new cluster has feature level {FEATURE_LEVEL}: older releases cannot be part of it.",
@@ -469,7 +475,7 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
             ),
             *(unreadable if survivor_state.unreadable else ()),
             *end_lines(survivor_state.ends_us),
-            *archive_lines(old.cluster_id, survivor_state.archives),
+            *archive_lines(archive, survivor_state.archives),
             *(upgrade if survivor_state.level < FEATURE_LEVEL else ()),
             "",
             f"NEVER START THE OTHER NODES AGAIN with their data ({other_names}): they would "

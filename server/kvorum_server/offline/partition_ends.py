@@ -55,12 +55,12 @@ def end_lines(ends_us: Mapping[GroupId, int]) -> Iterator[str]:
     yield "This command lists only those that are still in this node's log."
 
 
-def archive_lines(cluster_id: bytes, reports: Iterable[RecordArchive]) -> Iterator[str]:
-    """Yield the paragraph that recommends the archives of which the catalog has `reports`."""
+def archive_lines(archive: str, reports: Iterable[RecordArchive]) -> Iterator[str]:
+    """Yield the paragraph that recommends inspecting `archive`, with the catalog's `reports`."""
     yield ""
     yield "An archive of 'kvorum backup follow' restores all partitions to the same time, in whole"
     yield "transactions. If you have one, compare its end with this node's data before you confirm:"
-    yield f"  kvorum backup inspect ARCHIVE/{cluster_id.hex()}"
+    yield f"  kvorum backup inspect {archive}"
     for report in reports:
         name = f"The archive {report.location!r}" if report.location else "An archive"
         yield f"{name} has reported saves up to {_time_text(report.time_us)}."

@@ -167,6 +167,13 @@ def test_missing_log_keeps_the_state_of_every_partition(tmp_path, partitions):
     assert served(tmp_path, partitions) == KEYS[:STORED]
 
 
+def test_warning_without_a_cluster_id_advises_only_commands_that_work(data):
+    shutil.rmtree(data / "log")
+    warning = recover(data)
+    assert "kvorum backup inspect ARCHIVE\n" in warning
+    assert "--also" not in warning
+
+
 def test_log_that_is_older_than_the_state_keeps_the_state(data, tmp_path):
     shutil.copytree(data / "log", tmp_path / "old")
     node = DiskNode(data)
