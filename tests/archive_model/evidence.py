@@ -10,6 +10,7 @@ from bisect import bisect_left
 from dataclasses import dataclass
 from itertools import pairwise
 
+from kvorum_server.kv.versions.timeline import STEP_US_MAX
 from tests.simulator.world.scheduler import MILLISECOND
 
 SAVE_US = 100 * MILLISECOND
@@ -105,12 +106,28 @@ class Evidence:
         """Return the true times at which the clock showed `time_us`, if no reading must reveal
         that it showed that time twice.
         """
-        has_reading = self._has_reading_near(time_us)
+        has_reading = self._has_reading_near(time_us) and not self._follows_masked_step(time_us)
         return [
             at_us
             for at_us in self._history.instants_showing(time_us)
             if not has_reading or self._hides_repetition(*sorted((at_us, time_us)))
         ]
+
+    def _follows_masked_step(self, time_us):
+        """Return whether `time_us` closely follows a step back, after which the first write has
+        repeated the time of the previous write. That reading makes the step seem smaller.
+        """
+        changes = self._history.change_times()
+        for step in self._steps:
+            position = bisect_left(changes, step.at_us)
+            if step.size_us < 0 and 0 < position < len(changes):
+                before_us, after_us = (
+                    at + self._history.clock_error_at(at)
+                    for at in changes[position - 1 : position + 1]
+                )
+                if 0 <= time_us - step.at_us <= before_us - after_us <= STEP_US_MAX:
+                    return True
+        return False
 
     def _hides_repetition(self, start_us, end_us):
         steps = [step for step in self._steps if start_us <= step.at_us <= end_us]
