@@ -27,7 +27,8 @@ from tests.unit.client.client_calls_setup import Aborted, Context
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 HEADER = BackupHeader(cluster_id=b"c" * 16, partitions=1, level=1)
-CONFIG = Config(backup_slice_rows=3, tick_ms=1, snapshot_timeout_ticks=50)
+CONFIG = Config(backup_slice_rows=3, tick_ms=1, snapshot_timeout_ticks=60_000)
+SHORT_TIMEOUT = Config(backup_slice_rows=3, tick_ms=1, snapshot_timeout_ticks=50)
 
 
 class Node:
@@ -150,7 +151,7 @@ async def test_lagging_node_waits_for_minimum_revision() -> None:
 
 
 async def test_node_that_stays_behind_returns_unavailable() -> None:
-    node = Node()
+    node = Node(SHORT_TIMEOUT)
     node.fill(1)
     (rejection,) = await request_backup(node, revision_min=9)
     assert rejection.error.code == UNAVAILABLE
@@ -185,7 +186,7 @@ async def test_backups_over_limit_return_busy() -> None:
 
 async def test_stalled_client_is_aborted_and_view_is_closed(monkeypatch) -> None:
     monkeypatch.setattr(backup_service, "UNREAD_SECONDS_MAX", 0.05)
-    node, context = Node(), Context()
+    node, context = Node(SHORT_TIMEOUT), Context()
     node.fill(3)
 
     context.takes_replies.clear()
@@ -270,7 +271,7 @@ async def test_other_tasks_run_between_chunks_if_the_client_never_blocks() -> No
 
 
 async def test_backup_waits_for_a_sweep_beyond_its_timeout() -> None:
-    node, context = Node(Config(tick_ms=1, snapshot_timeout_ticks=50)), Context()
+    node, context = Node(SHORT_TIMEOUT), Context()
     group = node.group = Harness(Config(range_keys_max=2))
     group.level, group.wall_us = 6, 10**15
     node.fill(7)
