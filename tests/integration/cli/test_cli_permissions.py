@@ -71,6 +71,7 @@ CAPABILITY_COMMANDS = (
     ("status", "cluster limits"),
     ("members", "cluster limits leases_max=200000"),
     ("members", "member add n9 127.0.0.1:1"),
+    ("members", "member cancel n9"),
     ("members", "member remove n9"),
     ("members", "member replace n9"),
     ("members", "member promote n9"),
