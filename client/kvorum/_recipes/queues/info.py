@@ -91,7 +91,8 @@ class QueueCounts:
         waiting: The jobs that a consumer can take now.
         running: The jobs that consumers hold.
         delayed: The jobs that are not due yet, and due jobs for which no consumer has checked yet.
-        failed: The jobs that are not delivered again, because they have reached `deliveries_max`.
+        failed: The jobs that are not delivered again, because they have reached `deliveries_max`
+            or a consumer has found their payload lost.
         consumers: The consumers that are waiting for a job.
     """
 
