@@ -4,7 +4,6 @@ Any record may be missing, so the result is never a substitute for the log of a 
 serves only to create a new cluster (see ``log_rebuild.py``).
 """
 
-from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -35,18 +34,13 @@ from kvorum_server.storage.segment import (
     Position,
     check_prefix,
     decode_start,
-    encode_write,
+    intact_writes,
     segment_name,
     segment_number,
-    write_at,
 )
 from kvorum_server.types import Entry, GroupId, HardState, NodeId, ReplicaId
 
 _NOWHERE = Position(0, 0)
-_CHECKSUM_BYTES = 4
-_FRAME_HEADER_BYTES = 24
-_WRITE_PATTERN = encode_write(_NOWHERE, _NOWHERE, [])[_CHECKSUM_BYTES:_FRAME_HEADER_BYTES]
-"""The header of the claim frame that starts every write, without its checksum."""
 
 
 class _Found(NamedTuple):
@@ -104,7 +98,7 @@ class LogRemains:
             # Each write has its own checksum, so the prefix matters only for its format number.
             with suppress(CorruptRecord):
                 check_prefix(data, number)
-            for offset, write in _intact_writes(data, number):
+            for offset, write in intact_writes(data, number):
                 # A write that does not decode leaves `_end` behind, and so counts as a gap.
                 with suppress(CorruptRecord):
                     self._add_write(Position(number, offset), write)
@@ -174,14 +168,3 @@ class LogRemains:
         if group not in self.replicas or self.replicas[group].replica != replica:
             self.replicas[group] = ReplicaRemains(replica)
         return self.replicas[group]
-
-
-def _intact_writes(data: bytes, number: int) -> Iterator[tuple[int, IntactWrite]]:
-    """Yield each intact write of the segment `number`, with its offset in `data`."""
-    start = PREFIX_BYTES
-    while (found := data.find(_WRITE_PATTERN, start + _CHECKSUM_BYTES)) >= 0:
-        offset = found - _CHECKSUM_BYTES
-        write = write_at(data, number, offset)
-        if write is not None:
-            yield offset, write
-        start = offset + 1 if write is None else write.end

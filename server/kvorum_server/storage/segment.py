@@ -235,6 +235,18 @@ def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
         found = data.find(_CLAIM_PATTERN, found + 1)
 
 
+def intact_writes(data: bytes, number: int) -> Iterator[tuple[int, IntactWrite]]:
+    """Yield each intact write in `data` with its offset, even those that follow corrupt bytes."""
+    found = data.find(_CLAIM_PATTERN, PREFIX_BYTES + _CRC.size)
+    while found >= 0:
+        offset = found - _CRC.size
+        write = write_at(data, number, offset)
+        if write is not None:
+            yield offset, write
+        start = offset + 1 if write is None else write.end
+        found = data.find(_CLAIM_PATTERN, start + _CRC.size)
+
+
 def used_bytes(data: bytes) -> int:
     """Return the length of `data` without its trailing zeros."""
     # The rest of a segment is usually blank, and a comparison is much faster than `rstrip`.
