@@ -82,6 +82,7 @@ nav:
       - reference/locks.md
       - reference/queues.md
       - reference/recipes.md
+      - reference/undo.md
       - reference/recovery.md
       - reference/levels.md
       - reference/etcd.md
