@@ -33,6 +33,7 @@ from kvorum_server.types import (
     Entry,
     EntryKind,
     HeartbeatRequest,
+    HeartbeatResponse,
     Member,
     NodeId,
     ReplicaId,
@@ -254,6 +255,8 @@ class Group:
         ):
             self.send(machine, source, ReplicaRemoved(source))
         else:
+            if isinstance(message, HeartbeatResponse) and message.term == core.term:
+                machine.reported_states[source] = not message.rebuilding
             core.step(source, message)
             self.drain(machine)
 
@@ -333,13 +336,28 @@ class Group:
             },
             gone=machine.gone,
         )
-        if step.configuration is not None:
+        if step.configuration is not None and not self._races_with_loss(
+            machine, step.configuration
+        ):
             entry = core.reconfigure(step.configuration, core.log_time, 1)
             if isinstance(entry, Entry):
                 self.changes += 1
                 new = step.configuration
                 members = f"{new.voters}/{new.outgoing}/{new.learners}"
                 self.log_line(f"{machine}@{core.term} proposes members {members} at {entry.index}")
+
+    def _races_with_loss(self, leader: Machine, configuration: Configuration) -> bool:
+        """Return whether every voter has lost its state since its last report to `leader`.
+
+        The leader cannot distinguish such a loss from one just after the change. A group does not
+        tolerate the loss of all its voters' states, so neither order is simulated.
+        """
+        return all(
+            leader.reported_states.get(member.replica)
+            and not self.machines[member.identity].has_state
+            for member in configuration.members
+            if member.replica in configuration.voters
+        )
 
     def _is_removed(self, machine: Machine, core: ConsensusCore) -> bool:
         """Return whether the replica was removed, by the same rules as ``Membership``."""

@@ -118,6 +118,8 @@ class Machine:
 
         A sender is unknown if it is not in the group's configuration.
         """
+        self.reported_states: dict[ReplicaId, bool] = {}
+        """Whether each follower had its state, according to its last heartbeat response."""
         self.was_removed = False
         self.gone: set[ReplicaId] = set()
         """The IDs of the replicas that have been reported as permanently gone by their own nodes.
@@ -152,6 +154,7 @@ class Machine:
         self.is_up = True
         self.boot += 1
         self.heard_from = {}
+        self.reported_states = {}
         self.was_removed = False
         self.gone = set()
         disk = self.disk
