@@ -55,6 +55,12 @@ def test_requests_rejected_for_lack_of_space_for_ids_do_not_count() -> None:
     assert not outcome.failure, outcome.details
 
 
+@pytest.mark.rotated
+def test_address_of_node_that_its_peers_reject_leads_to_a_member() -> None:
+    outcome = run_one(940335, scenario="accounts")
+    assert not outcome.failure, outcome.details
+
+
 def test_a_seed_gives_the_same_run_twice() -> None:
     first, second = run_scenario("lock", 2), run_scenario("lock", 2)
     assert first.trace.lines == second.trace.lines

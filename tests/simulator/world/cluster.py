@@ -80,7 +80,7 @@ class Cluster:
         self.on_end: Callable[[Node], None] = lambda node: None
         """Called when a process has exited and may be restarted."""
         self.on_members: Callable[[], None] = lambda: None
-        """Called when a node has become a member or has learned of its removal."""
+        """Called when a node has become a member, has learned of its removal, or cannot restart."""
         self.grpc_servers: list[GrpcServer] | None = None
         """The gRPC servers of all past and present processes; None if nodes serve no gRPC."""
         self.leaving: set[NodeId] = set()
@@ -556,7 +556,9 @@ class Cluster:
             self.count(f"node exit on {type(error).__name__}")
             node.lost = str(error)
         self.links_changed()
-        if not node.lost:
+        if node.lost:
+            self.on_members()
+        else:
             self.on_end(node)
 
     # --- Convergence ---
