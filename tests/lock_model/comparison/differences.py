@@ -183,8 +183,12 @@ def child_releases_lost_hold_of_parent(difference):
 
 
 def try_is_refused_after_unreleased_loss(difference):
-    """In 0.6.0, this refusal and its warning end when the acquirer's thread has been collected."""
-    is_try = difference.version == "0.6.0" and difference.step.action in TRIES
+    """In 0.6.0, this refusal and its warning end when the acquirer's thread has been collected.
+
+    0.5.0 refuses without a warning.
+    """
+    is_known = difference.version == "0.6.0" or difference.old.value is False
+    is_try = is_known and difference.step.action in TRIES
     new = difference.new
     is_warned = "lost but not released" in (new.warning or "")
     is_refused = new.value is False and (difference.old.value is True or is_warned)
@@ -210,6 +214,20 @@ def release_ends_a_manual_block(difference):
         if open_entries and step.action.startswith("release"):
             return difference.version == "0.6.0"
     return False
+
+
+def released_block_has_the_token_of_its_helper(difference):
+    """In 0.6.0, a block that a helper has acquired again reads the token of the oldest holder."""
+    step = difference.step
+    is_shared = difference.version == "0.6.0" and difference.script.kind in SHARED_KINDS
+    pairs = zip(difference.script.steps, difference.results, strict=True)
+    tokens = [
+        result.value
+        for each, result in pairs
+        if each.action == "acquire" and each.actor == step.actor and each.via in INHERITING
+    ]
+    is_latest = step.action == "token" and tokens[-1:] == [difference.new.value]
+    return is_shared and is_latest and difference.is_in_block()
 
 
 def reentry_needs_the_context(difference):
@@ -270,6 +288,7 @@ ACCEPTED = (
     try_is_refused_after_unreleased_loss,
     held_does_not_prevent_a_try,
     release_ends_a_manual_block,
+    released_block_has_the_token_of_its_helper,
     reentry_needs_the_context,
     generator_prefers_holds_of_its_caller,
     statement_does_not_follow_its_generator,
