@@ -54,6 +54,7 @@ class Site:
         # The simulator's checkers would report a return to a disk snapshot as a lost write.
         self.node.is_copy = nodes == 1
         self._cluster.turn_finished = lambda *_: self.after_turn()
+        self._clients = []
         self.after_turn = lambda: None
         self.leader_error = 0
         self.follower_error = 0
@@ -91,6 +92,7 @@ class Site:
 
         async def main(process):
             async with _Client(process, self._dial) as kv:
+                self._clients.append(kv)
                 await program(kv)
 
         process = self._setup.enter(main)
@@ -128,6 +130,11 @@ class Site:
     def mount(self, snapshot):
         """Replace the disk of the stopped node."""
         self.node.disk, self.node.engine = snapshot
+        # The node will reuse session ids, so an operator must restart the clients. Here they only
+        # lose their sessions, because a running archiver must also notice the lost changes.
+        for kv in self._clients:
+            for route, _ in kv._caller.dispatcher.open_sessions():
+                route.session = None
 
     async def _dial(self, address, method):
         await asyncio.sleep(0.001)
