@@ -167,8 +167,8 @@ class Nemesis:
         return any(one.identity in known for one in self._core)
 
     def _members_changed(self) -> None:
-        """Point the server addresses at current members, if fault injection has stopped."""
-        if self._schedule.over:
+        """Point the server addresses at current members, once a quorum has been repaired."""
+        if self._repairing or self._core:
             self._point_addresses()
 
     def _point_addresses(self) -> None:
