@@ -167,7 +167,7 @@ def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterato
             size += len(events) + OVERHEAD_BYTES
         for watch, error in watched.ended:
             frame.ended.add(watch=watch, error=error)
-        if watched.ended and watched.progress:
+        if frame.ended and watched.progress:
             # Progress notifications do not apply to watches that just ended, so send the endings
             # first.
             yield frame.SerializeToString()

@@ -8,6 +8,7 @@ import pytest
 from kvorum_proto.command_pb2 import COMPACTED, Error, Item
 from kvorum_proto.kv_pb2 import (
     ClientHello,
+    EncodedWatchedFrame,
     WatchCreate,
     WatchedFrame,
     WatchEvent,
@@ -15,6 +16,7 @@ from kvorum_proto.kv_pb2 import (
     WatchFrame,
 )
 from kvorum_server.clients.client_streams import FRAME_BYTES_MAX, WIRE_VERSION
+from kvorum_server.clients.watch_streams import frames_of
 from kvorum_server.config import Config
 from kvorum_server.events import (
     BackpressureOff,
@@ -73,6 +75,13 @@ async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
     assert (progress.group, progress.revision, progress.newest_watch) == (1, 9, 4)
     assert [(end.watch, end.error.code) for end in delivered.ended] == [(2, COMPACTED)]
     assert node.events == [WatchesRequested(1, (created,), (7,), (1,)), Disconnected(1)]
+
+
+def test_progress_of_a_later_turn_follows_the_frame_that_ends_a_watch() -> None:
+    ending = Watched(1, ended=[(2, Error(code=COMPACTED))])
+    later = Watched(1, progress={1: (9, 2)})
+    frames = map(WatchedFrame.FromString, frames_of([ending, later], EncodedWatchedFrame()))
+    assert [(len(frame.ended), len(frame.progress)) for frame in frames] == [(1, 0), (0, 1)]
 
 
 @pytest.mark.parametrize(
