@@ -350,7 +350,7 @@ class Checkers:
             require(index >= old_value, f"{where} decreased from {old_value} to {index}")
             if index == old_value or index <= log.start:
                 continue
-            other = self._durable(group, replica)
+            other = self._durable(group, replica, status.configuration)
             # A replica that has moved to a later term may have replaced the entry since.
             if other is None or index < other.start or other.hard_state.term > status.term:
                 continue
@@ -359,10 +359,14 @@ class Checkers:
                 f"{where} is {index}, which that replica does not hold durably",
             )
 
-    def _durable(self, group: GroupId, replica: ReplicaId) -> ShadowLog | None:
-        """Return the durable log of a replica, or None if no node holds it."""
-        logs = (shadow.durable.get(group) for shadow in self.nodes.values())
-        return next((log for log in logs if log is not None and log.replica == replica), None)
+    def _durable(
+        self, group: GroupId, replica: ReplicaId, configuration: Configuration
+    ) -> ShadowLog | None:
+        """Return the durable log of a replica, or None if its node does not hold it."""
+        # A change that was never committed may have given the same ID to another node.
+        shadow = self.nodes.get(configuration.identity_of(replica) or 0)
+        log = None if shadow is None else shadow.durable.get(group)
+        return log if log is not None and log.replica == replica else None
 
     def _check_committed(
         self, node: NodeId, group: GroupId, before: ObservedStatus, status: ConsensusStatus
