@@ -30,6 +30,7 @@ NO_EFFECT = (
     NOT_SENT,
     "BUSY",
     "DEADLINE_EXCEEDED",
+    "DISK_FULL",
     "LEVEL_TOO_LOW",
     "REQUEST_IDS_FULL",
     "STOPPING",
