@@ -13,7 +13,8 @@ from collections import deque
 from contextvars import Context, ContextVar, copy_context
 from weakref import WeakKeyDictionary
 
-from kvorum._io.green import clean_up_thread, spawn_in_main_thread, start_thread, unpatched
+from kvorum._io.green import clean_up_thread, spawn_in_main_thread, unpatched
+from kvorum._io.helper_threads import try_in_thread
 from kvorum._io.loop_runner import background_loop
 from kvorum._io.process import current_process
 from kvorum_proto.clock import boot_time
@@ -52,9 +53,7 @@ class _Backlog:
             now = boot_time()
             if int(now) != self._second:
                 self._second, self._waited = int(now), 0.0
-            try:
-                start_thread(self._run, ())
-            except RuntimeError:  # Python 3.12 starts no threads in an `atexit` handler
+            if not try_in_thread(self._run):
                 self._handle_all()
             self.wait(max(0.0, WAIT_SECONDS_MAX - self._waited))
             self._waited += boot_time() - now

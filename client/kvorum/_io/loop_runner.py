@@ -19,6 +19,7 @@ from functools import partial
 from typing import Any
 
 from kvorum._io.green import Inbox, clean_up_thread, create_hub, start_thread, thread_id, unpatched
+from kvorum._io.helper_threads import try_in_thread
 from kvorum._io.process import current_process
 from kvorum_proto.clock import boot_time
 
@@ -84,9 +85,7 @@ class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `
             with suppress(RuntimeError):  # the loop is closed
                 self.call_soon_threadsafe(settle_if_pending)
 
-        try:
-            start_thread(run, ())
-        except RuntimeError:  # Python 3.12 starts no threads in an `atexit` handler
+        if not try_in_thread(run):
             run()
         return future
 

@@ -1,6 +1,7 @@
 """The blocking client after a fork, among greenlets, and when it is dropped."""
 
 import asyncio
+import shutil
 import subprocess
 import sys
 import textwrap
@@ -11,6 +12,7 @@ import pytest
 from tests.integration.support.dns_server import DnsServer
 from tests.kit.cluster import Cluster, eventually
 from tests.kit.guarded import PASSWORD, guarded_cluster
+from tests.kit.preload import preloading
 from tests.kit.programs import app_servers_environment
 
 PRELUDE = """
@@ -386,6 +388,30 @@ def test_greenlets_share_a_client_and_own_their_locks(
             ctypes.CDLL(None).usleep(20_000)  # blocks all greenlets
     """
     check(code, cluster.endpoints.replace("127.0.0.1", "localhost"), first=first)
+
+
+@pytest.mark.skipif(sys.platform != "linux" or not shutil.which("cc"), reason="needs Linux and cc")
+@pytest.mark.parametrize("last_call", ["put()", "atexit.register(put)"])
+def test_exit_during_a_name_lookup_does_not_crash(tmp_path, monkeypatch, last_call) -> None:
+    """Python before 3.11.6 crashes if a new thread first runs after the interpreter has exited."""
+    first = f"""
+import atexit
+
+def put():
+    import kvorum
+
+    global kv
+    kv = kvorum.Client("localhost:1", timeout=0.05)
+    try:
+        kv.put("k", "v")
+    except kvorum.Unavailable:
+        pass
+
+{last_call}
+"""
+    monkeypatch.setenv("PYTHONMALLOC", "debug")  # overwrites freed memory
+    with preloading(Path(__file__).with_name("late_threads.c"), tmp_path):
+        check("", first=first)
 
 
 async def test_child_with_tls_and_dns_renews_its_own_token(tmp_path: Path) -> None:
