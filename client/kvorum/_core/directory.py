@@ -115,9 +115,11 @@ class Directory:
         self._links = {address: Link(address) for address in self._links}
         self.names.reset()
 
-    def end_dead_streams(self, now: float) -> None:
+    def check_streams(self, now: float) -> list[Link]:
+        """Mark the dead links as unwanted, and return the links to ping."""
         for link in self._links.values():
             link.unwanted |= link.is_dead(now)
+        return [link for link in self._links.values() if link.needs_ping(now)]
 
     def forget(self) -> list[Link]:
         """Remove and return the links to obsolete addresses.

@@ -26,7 +26,7 @@ from kvorum._core.call import (
     too_large,
 )
 from kvorum._core.directory import PROBE_SECONDS, Directory
-from kvorum._core.frames import Packer, next_frame
+from kvorum._core.frames import PING, PING_GROUP, Packer, next_frame
 from kvorum._core.link import SILENCE_SECONDS, Link, LinkState
 from kvorum._core.log import SILENT, Log
 from kvorum._core.pending import PendingCalls
@@ -92,6 +92,7 @@ class Dispatcher:
         self.pending = PendingCalls()
         self._retries = RetryQueue(jitter)
         self._to_open: list[Link] = []
+        self._to_ping: list[Link] = []
         self._next_sweep = 0.0
         self._wrong_cluster = ""
         """The error message, once every endpoint is known to belong to another cluster."""
@@ -208,6 +209,7 @@ class Dispatcher:
             self.give_up(call)
         self._retries = RetryQueue(self._jitter)
         self._to_open = []
+        self._to_ping = []
         self._next_sweep = 0.0
         self.directory.reset()
         for route in self._routes.values():
@@ -299,12 +301,16 @@ class Dispatcher:
 
     def received(self, link: Link, frame: ServerFrame, now: float) -> None:
         """Raise `ProtocolViolation` if a response does not match its request."""
-        link.suspect, link.received_at = False, now
         if frame.HasField("hello"):
+            link.suspect, link.received_at = False, now
             self.directory.learn(frame.hello)
         in_flight = link.in_flight
         live = self.pending.calls
         for replies in frame.replies[:]:  # slicing a repeated field is faster than iterating it
+            if replies.group == PING_GROUP:
+                link.ping_answered(now)
+                continue
+            link.suspect, link.received_at = False, now
             numbers, results = replies.ids[:], replies.results[:]
             if len(numbers) != len(results):
                 raise ProtocolViolation(
@@ -401,7 +407,7 @@ class Dispatcher:
             route.discard_completed()
             is_ignored = not route.is_spread and route.is_ignored(now, _silence_max(route))
             self._review_target(route, is_ignored or route in unanswered, now)
-        self.directory.end_dead_streams(now)
+        self._to_ping = self.directory.check_streams(now)
         for link in self.directory.forget():
             self._drop_target(link, now)
 
@@ -425,6 +431,10 @@ class Dispatcher:
                     # The probe also goes to a healthy node, in case this node has not recovered.
                     route.requeue([link.in_flight[link.last_id]])
         yield from packer.rest()
+        while self._to_ping:
+            link = self._to_ping.pop()
+            link.is_pinged = True
+            yield link, PING
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
         """Yield connections for the requests in `route` while any are queued and a node is usable.

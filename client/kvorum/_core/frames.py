@@ -19,10 +19,16 @@ from kvorum._core.call import CommandCall, Request
 from kvorum._core.link import Link
 from kvorum._core.route import Route
 from kvorum_proto.command_pb2 import Query
-from kvorum_proto.kv_pb2 import ClientFrame
+from kvorum_proto.kv_pb2 import ClientFrame, Inquiry
 
 FRAME_BYTES_MAX = 1 << 20
 FRAME_REQUESTS_MAX = 1024
+
+PING_GROUP = 2**32 - 1
+"""A group that does not exist. Nodes of all releases reject its queries without disk access."""
+PING = ClientFrame(
+    inquiries=[Inquiry(group=PING_GROUP, ids=[0], queries=[Query()])]
+).SerializeToString()
 
 
 def next_frame(

@@ -4,7 +4,8 @@ The state FOREIGN is final and means that the node belongs to another cluster.
 
 If the responses on a READY link are overdue, the link's `suspect` flag is set, because the node may
 be stopped or the network may be down. The flag stays set until the node sends a message or the
-connection is closed.
+connection is closed. The response to a ping does not clear the flag, because a node whose disk
+hangs still responds to pings.
 """
 
 import enum
@@ -22,13 +23,17 @@ It equals the shortest default election timeout. Trying earlier would be useless
 leader would not have been replaced yet.
 """
 ROUND_TRIP_SECONDS_MAX = 1.0
+PING_SECONDS = 2.0
+"""How long a suspect node may be silent before the client pings it. If the node responds, the
+connection stays open. Closing it would lose the responses to slow writes.
+"""
 DEAD_STREAM_SECONDS = 3.0
 """How long a suspect node may be silent before the client reconnects. A connection can break
 without an error, for example after a fork.
 """
 DEAD_STREAM_SECONDS_MAX = 24.0
-"""`DEAD_STREAM_SECONDS` doubles up to this limit while new connections are silent too. A write that
-is slower than a fixed limit would lose its connection in every attempt.
+"""`DEAD_STREAM_SECONDS` doubles up to this limit while new connections are silent too, because an
+overloaded node also responds to pings late.
 """
 AVOID_SUSPECT_SECONDS = 1.0
 """How long other nodes are preferred to one that has stopped responding."""
@@ -63,6 +68,7 @@ class Link:
         "failures",
         "health",
         "in_flight",
+        "is_pinged",
         "last_id",
         "reason",
         "received_at",
@@ -88,6 +94,8 @@ class Link:
         """When the node last sent a message, and the time from which `dead_seconds` is counted."""
         self.dead_seconds = DEAD_STREAM_SECONDS
         """How long the link may be suspect and silent before it is closed."""
+        self.is_pinged = False
+        """Whether a ping awaits its response."""
         self.round_trip = 0.0
         """An estimate of the network round trip: the shortest response time on this connection, in
         seconds. The client waits this much longer before it considers the node unresponsive.
@@ -136,6 +144,13 @@ class Link:
 
     def is_avoided(self, now: float) -> bool:
         return self.suspect and now < self.avoided_until
+
+    def needs_ping(self, now: float) -> bool:
+        return self.suspect and not self.is_pinged and now - self.silent_since > PING_SECONDS
+
+    def ping_answered(self, now: float) -> None:
+        self.is_pinged = False
+        self.silent_since = now
 
     def is_dead(self, now: float) -> bool:
         """Return whether to close this silent connection. It stays open while a write that cannot
@@ -186,7 +201,7 @@ class Link:
         self.changed_at = now
         self.failures += 1
         self.health.eject(now)
-        self.suspect = self.unwanted = False
+        self.suspect = self.unwanted = self.is_pinged = False
         self.reason = reason
         lost = list(self.in_flight.values())
         self.in_flight = {}

@@ -55,6 +55,24 @@ def test_leader_stays_if_all_syncs_take_four_seconds():
         setup.enter(program).start()
 
 
+@pytest.mark.parametrize(("sync_seconds", "timeout"), [(2, 5), (16, 35)])
+def test_write_succeeds_if_its_timeout_allows_two_slow_syncs(sync_seconds, timeout):
+    with quiet_cluster(nodes=3, config=Config()) as setup:
+
+        async def program(process):
+            async with process.client(timeout=timeout) as kv:
+                await kv.increment("count")
+                for node in setup.cluster.nodes:
+                    node.sync_delay = sync_seconds * SECOND
+                for count in range(2, 8):
+                    assert await kv.increment("count") == count
+                    await asyncio.sleep(0.1)
+                for node in setup.cluster.nodes:
+                    node.sync_delay = 0
+
+        setup.enter(program).start()
+
+
 def test_failover_succeeds_if_all_syncs_outlast_the_election_timeout():
     with quiet_cluster(nodes=3, config=Config()) as setup:
 

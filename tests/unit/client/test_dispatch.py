@@ -10,7 +10,8 @@ from kvorum._core.dispatch import (
     Dispatcher,
     ProtocolViolation,
 )
-from kvorum._core.link import DEAD_STREAM_SECONDS
+from kvorum._core.frames import PING_GROUP
+from kvorum._core.link import DEAD_STREAM_SECONDS, PING_SECONDS
 from kvorum._core.pending import PENDING_CALLS_MAX
 from kvorum._core.results import GET
 from kvorum._errors import (
@@ -199,6 +200,21 @@ def test_silent_stream_with_pending_calls_is_abandoned() -> None:
         setup.open(address)
     again = setup.pass_time(1.0)
     setup.answer(again[0], wire.Result(get=wire.GetResult()))
+    assert outcome.done()
+
+
+def test_silent_stream_stays_open_and_suspect_while_its_node_responds_to_pings() -> None:
+    setup = Setup()
+    outcome = setup.get(timeout=20.0)
+    (request,) = setup.connect()
+    link = setup.links[request.address]
+    for _ in range(5):
+        (ping,) = setup.pass_time(PING_SECONDS + 0.3)
+        assert ping.address == request.address
+        replies = Replies(group=PING_GROUP, ids=[0], results=[error_result(wire.WRONG_GROUP)])
+        setup.dispatcher.received(link, ServerFrame(replies=[replies]), setup.now)
+        assert (link.suspect, link.unwanted) == (True, False)
+    setup.answer(request, wire.Result(get=wire.GetResult()))
     assert outcome.done()
 
 
