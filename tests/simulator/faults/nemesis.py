@@ -112,7 +112,7 @@ class Nemesis:
         return core
 
     def _choose_core(self) -> list[Node]:
-        """Return a minimal set of running members that contains a quorum of every group.
+        """Return a small set of running members that contains a quorum of every group.
 
         Members with corrupt data are included only if the quorum needs them. They can still vote
         and acknowledge entries while they rebuild their state.
@@ -120,6 +120,9 @@ class Nemesis:
         alive = [node for node in self._cluster.members if node.alive]
         core = self._generator.sample(alive, len(alive))
         for node in sorted(core, key=lambda node: not node.is_corrupt):
+            if not node.is_corrupt and any(other.is_corrupt for other in core):
+                # A corrupt member may have compacted entries that only one intact member has.
+                break
             without = [other for other in core if other is not node]
             if self._cluster.is_quorum(without, self.operator.awaiting_replacement()):
                 core = without
