@@ -112,7 +112,9 @@ class Simulation:
                     "the feature level was not raised in time",
                 )
                 self.nemesis.operator.send(command)
-                scheduler.run(until=scheduler.now + LIVENESS_STEP)
+                # Back off. If the log admits one entry per round trip, the retries could otherwise
+                # displace the entries in which the nodes report the levels that they support.
+                scheduler.run(until=scheduler.now + max(LIVENESS_STEP, scheduler.now // 50))
 
     def end(self) -> None:
         """Run the liveness phase and the final checks, then let all processes exit."""

@@ -19,13 +19,18 @@ from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 
 pytestmark = pytest.mark.timeout(600)
 
-FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": (*range(21, 31), 950522, 950746, 7700902)}
-LONGEST_SEEDS = {1, 2, 3, 6, 7, 10, 11, 17, 19, 20, 22, 23, 24, 30, 950522, 950746, 7700902}
+REGRESSION_SEEDS = {"paxos": (950522, 950746, 961062, 7700902), "regional_network": (960173,)}
+FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": range(21, 31)}
+LONGEST_SEEDS = {1, 2, 3, 6, 7, 10, 11, 17, 19, 20, 22, 23, 24, 30}
 SEEDS = [
     pytest.param(
         (seed, profile), marks=[pytest.mark.slow, pytest.mark.rotated] * (seed in LONGEST_SEEDS)
     )
     for profile, seeds in FIXED_SEEDS.items()
+    for seed in seeds
+] + [
+    pytest.param((seed, profile), marks=[pytest.mark.slow, pytest.mark.rotated])
+    for profile, seeds in REGRESSION_SEEDS.items()
     for seed in seeds
 ]
 
