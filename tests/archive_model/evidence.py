@@ -113,6 +113,13 @@ class Evidence:
             if not has_reading or self._hides_repetition(*sorted((at_us, time_us)))
         ]
 
+    def under_unseen_correction(self, time_us):
+        """Return the true time at which the wrong clock would have shown `time_us`, if it was set
+        to another time meanwhile, but too briefly to leave a reading.
+        """
+        at_us = time_us - self._history.clock_error_at(time_us)
+        return [] if self._has_reading_near(at_us) else [at_us]
+
     def _follows_masked_step(self, time_us):
         """Return whether `time_us` closely follows a step back, after which the first write has
         repeated the time of the previous write. That reading makes the step seem smaller.

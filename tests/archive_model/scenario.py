@@ -186,6 +186,7 @@ class Scenario:
         # While the clock is wrong, the archive has no better time than the one that it shows.
         if self._history.clock_error_at(time_us):
             instants += self._history.instants_showing(time_us)
+            instants += self._faults.evidence().under_unseen_correction(time_us)
         else:
             instants += set(self._faults.evidence().indistinguishable_from(time_us)) - {time_us}
         # If a disk snapshot undoes writes before they are archived, no trace of them remains.

@@ -7,7 +7,7 @@ from tests.archive_model.scenario import check_scenario, check_seed
 from tests.archive_model.transfers import Transfers
 
 
-@pytest.mark.parametrize("seed", [*range(8), 94050])
+@pytest.mark.parametrize("seed", [*range(8), 94050, 95063])
 @pytest.mark.rotated(after=3)
 def test_restores_and_reverts_match_the_model(seed):
     check_seed(seed)
