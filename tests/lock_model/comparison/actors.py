@@ -162,6 +162,9 @@ class Threads(Actors):
             result = None
 
     def act(self, step):
+        if step.action == "with_in_helper":
+            with self.objects[step.subject] as target:
+                return self.objects[step.subject].token == target.token
         if step.action == "enter_context":
             manager = ExitStack()
             self.objects[step.number] = manager.enter_context(self.objects[step.subject])
@@ -263,6 +266,9 @@ class Tasks(Actors):
             result = None
 
     async def act(self, step):
+        if step.action == "with_in_helper":
+            async with self.objects[step.subject] as target:
+                return self.objects[step.subject].token == target.token
         if step.action == "enter_context":
             manager = AsyncExitStack()
             lock = self.objects[step.subject]

@@ -5,7 +5,6 @@ manual entry of that lock counts as a `with` statement, which only that method c
 """
 
 from dataclasses import dataclass, replace
-from itertools import takewhile
 
 from tests.lock_model.comparison.script import (
     ACQUISITIONS,
@@ -247,30 +246,6 @@ def generator_prefers_holds_of_its_caller(difference):
     return is_shared and bool(step.generator) and has_other and difference.new.is_clean
 
 
-def statement_does_not_follow_its_generator(difference):
-    """The hold of a `with` statement stays in the context that entered it, if its generator moves.
-
-    Elsewhere, only the target and the exit find that hold, and `owned` is false. In that context,
-    it is also the hold of the code that has suspended the generator.
-    """
-    steps = difference.script.steps
-    for index, entry in enumerate(steps):
-        if entry.action != "with" or not entry.generator:
-            continue
-        later = [step for step in steps[index:] if step.generator == entry.generator]
-        inside = list(takewhile(lambda step: step.action != "exit", later))
-        has_moved = any((step.actor, step.via) != (entry.actor, "direct") for step in inside)
-        is_acquired_again = any(step.action in ACQUISITIONS for step in inside[1:])
-        is_found = difference.step.subject == entry.number or difference.step.action == "exit"
-        reads_owned = difference.step.action in ("owned", "release_if_owned")
-        if has_moved and (is_acquired_again or reads_owned or not is_found):
-            return True
-        is_suspended = len(inside) == len(later) and difference.step.generator != entry.generator
-        if is_suspended and not is_found and difference.version == "0.6.0":
-            return True
-    return False
-
-
 ACCEPTED = (
     releases_disagree,
     warning_is_from_the_later_release,
@@ -291,7 +266,6 @@ ACCEPTED = (
     released_block_has_the_token_of_its_helper,
     reentry_needs_the_context,
     generator_prefers_holds_of_its_caller,
-    statement_does_not_follow_its_generator,
 )
 
 

@@ -4,7 +4,7 @@ No model predicts the results. The generator tries each step, and after an uncle
 the earlier steps and tries another.
 
 A script has at most one lost hold at a time. One that has manual entries, or releases the hold of a
-running block, has no losses, generators or calls through a target. Only the block of an exclusive
+running block, has no losses or calls through a target. Only the block of an exclusive
 lock is released. Beyond these limits, the released clients often contradict each other, or end the
 hold of an unrelated caller, so they cannot serve as a reference.
 """
@@ -65,7 +65,7 @@ class Chooser:
         self.ways = self.random.choices(range(4), k=2)
         self.releases_blocks = not self.losses
         if self.releases_blocks:
-            self.in_generator = self.through_target = 0
+            self.through_target = 0
         else:
             self.entries = 0  # their exits can end the hold of a running block
 
@@ -96,6 +96,7 @@ class Chooser:
             "try_acquire": 1 + acquires,
             "acquire_unless_held": 0.5,
             "with": 6 * acquires * self.blocks * (not (generator and blocks)),
+            "with_in_helper": 4 * acquires * bool(generator),
             "decorated": acquires * self.blocks * (not generator),
             "enter_context": 3 * acquires * self.entries,
             "__enter__": 2 * acquires * self.entries,

@@ -1,10 +1,10 @@
 """Keep the programs working that release 0.5 or 0.6 accepted, and that the rules cannot explain.
 
 The rules are in `ownership`. Each exception below exists for the program that it names. New code
-avoids them all with a `with` statement, or one `Lock` object per acquisition. Do not add another.
+needs at most the first if it uses `with` statements. Do not add another.
 
-1. *Generator.* A FastAPI dependency calls `acquire()`, yields, and calls `release()` in another
-   thread and context. The hold belongs to the generator, wherever that is resumed.
+1. *Generator.* A FastAPI dependency or a streamed response acquires the lock, yields, and continues
+   in another thread and context. The hold belongs to the generator, wherever that is resumed.
 2. *Exit stack.* Two `ExitStack` objects enter one permit object, and are closed in any order or
    thread. The exit of a stack ends the hold that the stack has entered.
 3. *Executor.* Callers submit `acquire` and `release` to one `ThreadPoolExecutor`, whose threads
@@ -20,8 +20,8 @@ avoids them all with a `with` statement, or one `Lock` object per acquisition. D
    the fence, but with a warning, because a pool's thread may match by chance.
 
 Only this module inspects frames or private state of Python to find a hold. It does so in
-`acquire`, in a manual entry or exit, and while a generator has a hold of the lock that came from
-one of these calls. A `with` statement alone never causes an inspection.
+`acquire`, in a manual entry or exit, and while a generator has a hold of the lock. Otherwise a
+`with` statement checks only whether its own frame is a generator.
 """
 
 import functools
@@ -75,6 +75,14 @@ class Origin:
         """Inspect the stack and the context of the current thread."""
         frames = _application_frames(sys._getframe())
         return Origin(_generator(frames), _exit_stack(frames), _submitted_call(frames))
+
+    @staticmethod
+    def of_statement() -> "Origin | None":
+        """Like `of_caller`, but return None outside a generator, where a block cannot move."""
+        frame = sys._getframe()
+        while frame.f_back is not None and is_in_sdk(frame):
+            frame = frame.f_back
+        return Origin.of_caller() if _generator([frame]) else None
 
 
 UNKNOWN = Origin()
@@ -135,6 +143,14 @@ class Inferences:
             return []
         generator = _generator(_calling_frames())
         return [] if generator is None else list(generators.get(generator, ()))
+
+    def nested_origin(self, prefix: bytes) -> Origin | None:
+        """Return the origin of a statement in a function that a generator with a hold has called.
+
+        Without it, calls inside that statement would mean the generator's earlier hold.
+        """
+        holds = self.of_generator(prefix)
+        return Origin(self._origins[holds[-1]].generator) if holds else None
 
     def has_generator(self, hold: Hold) -> bool:
         return self._origins.get(hold, UNKNOWN).generator is not None

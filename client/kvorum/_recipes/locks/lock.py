@@ -302,11 +302,12 @@ class Lock:
     ) -> Hold | None:
         """Return a new hold, or None if the caller would have to wait and `blocking` is false.
 
-        `needs_origin` is false if the rules suffice to find the hold (see `inferences`).
+        `needs_origin` is false if only a generator needs `inferences` to find the hold.
         """
         self._client.caller.connections.check_process()
         caller, origin = Request.of_caller(needs_origin=needs_origin)
         inferences = self._client.inferences
+        origin = origin or inferences.nested_origin(self._queue.prefix)
         is_next_run = not is_block and inferences.is_next_run(caller, self._state)
         contender = None
         try:
@@ -453,7 +454,10 @@ class Lock:
         if block is None:
             if not is_block:
                 inferences.offer_to_any_block(hold)
-        elif not is_block and block.entry.owner.is_same(hold.owner):
+        elif not is_block and (
+            block.entry.owner.is_same(hold.owner)
+            or block.entry in inferences.of_generator(self._queue.prefix)
+        ):
             inferences.withdraw_offer(block)
             block.continue_with(hold)
         else:

@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Request(NamedTuple):
-    """The caller of one acquisition. A `with` statement has no `origin`."""
+    """The caller of one acquisition. A `with` statement has an `origin` only in a generator."""
 
     owner: Owner
     origin: Origin | None
@@ -25,7 +25,8 @@ class Request(NamedTuple):
     def of_caller(*, needs_origin: bool) -> "Request":
         request = _blocking_request.get()
         if request is None:
-            return Request(Owner.of_caller(), Origin.of_caller() if needs_origin else None)
+            origin = Origin.of_caller() if needs_origin else Origin.of_statement()
+            return Request(Owner.of_caller(), origin)
         _blocking_request.set(None)  # timers copy this context, and must not keep frames alive
         return request
 
@@ -49,7 +50,8 @@ class Owned(BlockingContext[C_co]):
         # The loop's thread gets only a copy of the context. The owner is recorded before the
         # acquisition, so that no signal can leave a hold unrecorded.
         owner.record()
-        return partial(Request(owner, None if is_statement else Origin.of_caller()).run, call)
+        origin = Origin.of_statement() if is_statement else Origin.of_caller()
+        return partial(Request(owner, origin).run, call)
 
     def _target(self, entered: Any, thread: LoopThread) -> Self:
         twin = object.__new__(type(self))

@@ -159,7 +159,7 @@ def test_other_thread_releases_through_the_target_of_a_statement(blocking):
 
 
 PLAIN_BLOCKS = """
-import asyncio, sys, kvorum
+import asyncio, sys, threading, kvorum
 
 def work(lock):
     return lock.held, lock.owned, lock.token, lock.remaining, lock.lost.is_set()
@@ -189,15 +189,16 @@ async def with_async_client():
         print(seen)
 
 seen = set()
-EVENTS = {"sys._getframe", "sys._current_frames", "gc.get_referents"}
-sys.addaudithook(lambda event, _: event in EVENTS and seen.add(event))
+WALKS = {"_application_frames"}
+for install in sys.setprofile, threading.setprofile:
+    install(lambda frame, *_: seen.update(WALKS & {frame.f_code.co_name}))
 with_client()
 asyncio.run(with_async_client())
 """
 
 
-def test_statement_and_decorator_inspect_no_frames(cluster):
+def test_statement_and_decorator_outside_generators_do_not_walk_the_stack(cluster):
     command = [sys.executable, "-c", PLAIN_BLOCKS, cluster.endpoints]
     output = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
-    # The last line shows that the hook would notice an inspection.
-    assert output.splitlines() == ["set()", "set()", "{'sys._getframe'}"]
+    # The last line shows that the hook would notice a walk.
+    assert output.splitlines() == ["set()", "set()", "{'_application_frames'}"]
