@@ -6,6 +6,7 @@ revocation is lost. Code that uses leases, such as a lock, can therefore be canc
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
@@ -68,7 +69,7 @@ class LeaseKeeper:
         self.caller = caller
         self._renewals = Renewals()
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = 0.0
+        self._timer_at = math.inf
         self._timer_loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
         self.revocations = Revocations(caller)
@@ -144,7 +145,7 @@ class LeaseKeeper:
         """Return the reason why this process can no longer rely on the lease, or None."""
         if kept_lease.is_kept and self.caller.connections.is_inherited:
             return INHERITED
-        return kept_lease.overdue(self.now())
+        return kept_lease.overdue(self.now(), self._timer_at)
 
     def drop(
         self, kept_leases: Iterable[KeptAliveLease]
@@ -231,10 +232,14 @@ class LeaseKeeper:
             self._timer = None
         if self._renewals:
             now = self.now()
+            if now - self._timer_at >= POLL_SECONDS:  # avoids a scan of all leases in every poll
+                self._renewals.record_stall(now, self._timer_at)
             seconds = min(max(0.0, wake_at - now), POLL_SECONDS)
             self._timer_loop = self.caller.connections.pump().loop
             self._timer = self._timer_loop.call_later(seconds, self._wake)
             self._timer_at = now + seconds
+        else:
+            self._timer_at = math.inf
 
     def _wake(self) -> None:
         self._timer = None
@@ -242,7 +247,7 @@ class LeaseKeeper:
         if now < self._renewals.wake_at:
             self._set_timer()
             return
-        self._renewals.end_overdue(now)
+        self._renewals.end_overdue(now, self._timer_at)
         groups: dict[int, list[KeptAliveLease]] = {}
         for kept_lease in self._renewals.take_due(now):
             groups.setdefault(kept_lease.group, []).append(kept_lease)

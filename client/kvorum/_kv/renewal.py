@@ -8,9 +8,13 @@ client therefore considers a lease lost before the cluster can expire it.
 A lease is renewed after a third of its TTL. Leases that are nearly due are renewed in the same
 request, so a thousand locks can share one renewal request.
 
-In all methods, `now` is a monotonic time in seconds.
+A *stall* is a period in which the client's timer was due, but its event loop did not run. Stalls
+only explain a loss, and do not affect renewals.
+
+In all methods, `now` is a monotonic time in seconds, and `timer_at` is when the timer is due.
 """
 
+import math
 from collections.abc import Callable, Iterable
 
 RENEWALS_PER_TTL = 3
@@ -18,6 +22,10 @@ EARLY_SHARE = 0.5
 """How early a lease may be renewed, as a fraction of its renewal interval."""
 RETRY_SHARE = 0.02
 """The delay after a failed renewal, as a fraction of the TTL."""
+STALL_SHARE = 0.1
+"""The shortest stall that counts, as a fraction of the TTL. A renewal needs only a few iterations
+of the event loop, so shorter stalls leave enough time for it.
+"""
 
 
 class KeptAliveLease:
@@ -39,6 +47,7 @@ class KeptAliveLease:
         "lease",
         "loss",
         "renew_at",
+        "stalls",
         "ttl",
         "was_missing",
     )
@@ -66,6 +75,8 @@ class KeptAliveLease:
         """Whether the revocation has started."""
         self.was_missing = False
         """Whether the revocation found that another client had revoked the lease."""
+        self.stalls: dict[float, float] = {}
+        """The end of each recent stall, by its start. Replaced, because other threads read it."""
         self.expires_at = 0.0
         self.renew_at = 0.0
         self.renewed(since)
@@ -76,13 +87,31 @@ class KeptAliveLease:
             self.expires_at = since + self.ttl
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
-    def overdue(self, now: float) -> str | None:
+    def overdue(self, now: float, timer_at: float = math.inf) -> str | None:
         """Return the reason for the loss, also if the TTL has only just passed."""
         is_valid = now < self.expires_at and not self.is_overdue
         if not self.is_kept or is_valid:
             return self.loss
         self.is_overdue = True
-        return f"it could not be renewed within its ttl of {self.ttl:g} s"
+        reason = f"it could not be renewed within its ttl of {self.ttl:g} s"
+        period = self.ttl - self.ttl / RENEWALS_PER_TTL  # from the due renewal to the expiry
+        stalled = 0.0
+        for start, end in self.stalls_until(now, timer_at).items():
+            stalled += max(0.0, min(end, self.expires_at) - max(start, self.expires_at - period))
+        if stalled <= period / 2:
+            return reason
+        return (
+            f"{reason}, because this process was busy or paused, which delayed the renewal by "
+            f"{stalled:.1f} s; raise the ttl, or avoid blocking the event loop or holding the GIL"
+        )
+
+    def stalls_until(self, now: float, timer_at: float) -> dict[float, float]:
+        """Return the stalls since the last renewal was sent, including one that lasts to `now`."""
+        since = self.expires_at - self.ttl
+        stalls = {start: end for start, end in self.stalls.items() if end > since}
+        if now - timer_at >= STALL_SHARE * self.ttl:
+            stalls[timer_at] = now
+        return stalls
 
     def is_due(self, now: float) -> bool:
         """Return whether the lease may join a renewal request now."""
@@ -158,9 +187,13 @@ class Renewals:
             kept_lease.renew_at = now + RETRY_SHARE * kept_lease.ttl
         self._plan()
 
-    def end_overdue(self, now: float) -> None:
+    def record_stall(self, now: float, timer_at: float) -> None:
+        for kept_lease in self._kept:
+            kept_lease.stalls = kept_lease.stalls_until(now, timer_at)
+
+    def end_overdue(self, now: float, timer_at: float = math.inf) -> None:
         for kept_lease in self.kept_leases():
-            if reason := kept_lease.overdue(now):
+            if reason := kept_lease.overdue(now, timer_at):
                 self._end(kept_lease, reason)
         self._plan()
 
