@@ -35,7 +35,7 @@ from kvorum_proto.times import parse_time
 from kvorum_proto.wire.backup_file import BackupWriter, encode_item
 from kvorum_proto.wire.tokens import partition_of
 from tests.integration.support.cli import up
-from tests.integration.support.released import RELEASES, raise_level
+from tests.integration.support.released import RELEASES, raise_level, rotated_by_level
 from tests.integration.support.released_data import unpack
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
@@ -273,7 +273,7 @@ async def test_revert_in_namespace_from_backup_of_several_partitions(kv, cluster
         assert await values(team, "") == written
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.version)
+@pytest.mark.parametrize("release", rotated_by_level(RELEASES))
 def test_command_restores_prefix_from_backup_of_a_release(kvorum, store, release, tmp_path):
     items = unpack(release, tmp_path)["items"]
     saved = {bytes.fromhex(key): bytes.fromhex(value) for key, value, *_ in items}

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,10 +32,20 @@ RELEASES = (
     Release("0.4.0", "58dc97cddbc7753427ba169f342a911875418ffb", 6),
     Release("0.5.0", "127bbef1a6e01d94dc719b9f2e1a6e9e9305f9e6", 7),
     Release("0.6.0", "9d536643c1bb825fbb058ca0c390e731baddb996", 8),
+    Release("0.7.0", "5c8fa25126335b97237602bb3db6bdf37aa46304", 8),
 )
 
 ROOT = Path(__file__).resolve().parents[3]
 INSTALLED = ROOT / "build" / "releases"
+
+
+def rotated_by_level(releases: Sequence[Release]) -> list[object]:
+    """Return `releases` as pytest parameters, all rotated but the newest of each feature level."""
+    newest = {release.level: release for release in releases}.values()
+    return [
+        pytest.param(one, id=one.version, marks=[pytest.mark.rotated] * (one not in newest))
+        for one in releases
+    ]
 
 
 def installed(release: Release) -> Path:

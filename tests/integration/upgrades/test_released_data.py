@@ -7,14 +7,20 @@ import pytest
 
 from kvorum import PermissionDenied
 from kvorum_proto.levels import FEATURE_LEVEL
-from tests.integration.support.released import RELEASES, Release, raise_level, wait_for_level
+from tests.integration.support.released import (
+    RELEASES,
+    Release,
+    raise_level,
+    rotated_by_level,
+    wait_for_level,
+)
 from tests.integration.support.released_data import unpack
 from tests.integration.upgrades.write_released_data import cluster_for, contents
 from tests.kit.cluster import Cluster, run_program
 from tests.kit.fork_server import SERVER
 from tests.kit.guarded import GuardedCluster
 
-pytestmark = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.version)
+pytestmark = pytest.mark.parametrize("release", rotated_by_level(RELEASES))
 
 
 async def check_users_and_upgrade(cluster: Cluster, release: Release) -> None:

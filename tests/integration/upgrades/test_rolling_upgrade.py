@@ -373,7 +373,7 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
 @pytest.mark.parametrize(
     ("release", "consensus", "transport"),
     [
-        (RELEASES[5], "raft", "frames"),
+        (RELEASES[6], "raft", "frames"),
         (RELEASES[0], "raft", "frames"),
         (RELEASES[0], "paxos", "grpc"),
         (RELEASES[1], "raft", "grpc"),
@@ -381,6 +381,7 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
         (RELEASES[2], "raft", "frames"),
         (RELEASES[3], "raft", "frames"),
         (RELEASES[4], "raft", "frames"),
+        (RELEASES[5], "raft", "frames"),
     ],
     ids=lambda value: getattr(value, "version", value),
     indirect=["release"],

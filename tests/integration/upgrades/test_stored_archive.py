@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.support.archive import Site, following, now_us
-from tests.integration.support.released import RELEASES, raise_level
+from tests.integration.support.released import RELEASES, raise_level, rotated_by_level
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_released_data import MONTH_SECONDS, contents
 from tests.kit.cluster import Cluster, run_program
@@ -20,7 +20,7 @@ WITH_ARCHIVES = RELEASES[4:]
 
 
 @pytest.mark.parametrize("base", [0, 1])
-@pytest.mark.parametrize("release", WITH_ARCHIVES, ids=lambda one: one.version)
+@pytest.mark.parametrize("release", rotated_by_level(WITH_ARCHIVES))
 async def test_stored_archive_is_restored(tmp_path, release, base):
     archive = str(tmp_path / "archive")
     time, expected = sorted(unpack_file(f"archive-{release.version}", tmp_path).items())[base]
