@@ -14,6 +14,7 @@
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
     python -m bench availability   recovery from faults with TLS, auth and many clients
     python -m bench bulk           renewals beside a bulk load, and after a node has missed one
+    python -m bench bursts         the longest silence of a node during 2,500 concurrent calls
     python -m bench expiring       memory, restart and expiry with --keys keys that have a TTL
     python -m bench window         the length of a one-second TTL while --keys other keys expire
     python -m bench history        memory, lists and updates with a full undo budget, and without
@@ -33,6 +34,7 @@ from bench import (
     archive,
     availability,
     bulk,
+    bursts,
     etcd_api,
     expiring,
     history,
@@ -62,6 +64,7 @@ ROWS = {
     "options": library.OPTION_ROWS,
     "revisions": revisions.ROWS,
     "availability": availability.ROWS,
+    "bursts": bursts.ROWS,
 }
 """The workloads that ``--rows`` selects from."""
 MEAN_LINES = {
@@ -137,6 +140,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             results = availability.measure(directory, options.rows, rounds, options.clients, _log)
         case "bulk":
             results = await bulk.measure(directory, rounds, options.baseline, _log)
+        case "bursts":
+            results = await bursts.measure(directory, options.rows, rounds, options.baseline, _log)
         case "storage":
             results = await storage.measure(directory, gib or 0.5, rounds, options.baseline, _log)
         case _:
@@ -226,7 +231,7 @@ def _parser() -> argparse.ArgumentParser:
         "--baseline",
         type=_baseline,
         metavar="DIR",
-        help="installed packages, for revisions, queues, bulk and storage",
+        help="installed packages, for revisions, queues, bulk, bursts and storage",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
     add("--clients", type=int, help="for availability and idle (default: depends on the row)")
