@@ -14,6 +14,7 @@ from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.limits import StreamLimit
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
 from kvorum_server.transport.http2.plain_call import PlainCall
+from kvorum_server.transport.pacing import Pacer
 
 PART_BYTES: Final = 64 << 10
 """The chunk size of request and response bodies. A streaming response with more unsent bytes waits
@@ -81,7 +82,8 @@ class ApiCalls:
     dashboard are still served.
     """
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, pacer: Pacer) -> None:
+        self.pacer = pacer
         self.buffers = SharedBuffers(config.replies_bytes_max // 2 + 4 * config.value_bytes_max)
         limit = partial(
             StreamLimit,

@@ -28,6 +28,8 @@ from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_
 from kvorum_server.http.probes import Check
 from kvorum_server.http.requests import connection_of
 from kvorum_server.transport.call_guard import CallGuard, NoLogin, requirement_of
+from kvorum_server.transport.paced_task import Paced
+from kvorum_server.transport.pacing import Lane
 from kvorum_server.transport.remote_caller import RemoteCaller, token_in
 from kvorum_server.transport.status import Status
 
@@ -114,6 +116,7 @@ class JsonGateway:
         self._checks = checks
         self._hosts = hosts
         self._calls = calls
+        self._lanes = {name: Lane(calls.pacer) for name in api.methods}
 
     def routes(self) -> list[web.RouteDef]:
         calls = [
@@ -166,9 +169,9 @@ class JsonGateway:
             )
             backend = self._api.backend(caller)
             with self._admit(name, backend, request), contextlib.closing(exchange):
-                failure = await self._api.serve(name, exchange, backend)
+                failure = await Paced(self._api.serve(name, exchange, backend), self._lanes[name])
                 status = Status.OK if failure is None else failure.status
-                return await exchange.finish(failure)
+                return await Paced(exchange.finish(failure), self._lanes[name])
         except (EtcdError, Busy) as error:
             failure = failure_of(error)
             status = failure.status

@@ -36,6 +36,7 @@ from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.http2.task_call import TaskCall, Tasks
 from kvorum_server.transport.listener import Listener
 from kvorum_server.transport.open_files import FileBudget
+from kvorum_server.transport.pacing import Pacer
 from kvorum_server.transport.rejections import Rejections
 from kvorum_server.transport.status import Status
 from kvorum_server.transport.tls_policy import TlsPolicy
@@ -107,6 +108,7 @@ class Server:
         tls: Tls | None,
         tls_policy: TlsPolicy,
         replies: ReplyBudget,
+        pacer: Pacer,
         tasks: Tasks,
         fail: Callable[[BaseException], None],
         rejections: Rejections | None = None,
@@ -131,6 +133,7 @@ class Server:
             http=http.protocol,
             streams_max=config.client_watches_max + UNARY_CALLS_PER_CONNECTION,
             replies=replies,
+            pacer=pacer,
         )
         files_max = FileBudget.of(config).main
         self.connections = UnauthenticatedConnections(

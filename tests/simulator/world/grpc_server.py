@@ -14,11 +14,13 @@ from kvorum_server.etcd.api import EtcdApi
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import UNARY_CALLS_PER_CONNECTION
+from kvorum_server.storage.time_slice import stopped_clock
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.http2.budgets import ReplyBudget
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.http2.task_call import Tasks
+from kvorum_server.transport.pacing import Pacer
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 from tests.simulator.clients.process import Process, ProcessStream
@@ -93,6 +95,7 @@ class GrpcServer:
             http=asyncio.Protocol,
             streams_max=core.config.client_watches_max + UNARY_CALLS_PER_CONNECTION,
             replies=core.clients.replies,
+            pacer=Pacer(stopped_clock),
         )
 
     # --- Lifecycle ---

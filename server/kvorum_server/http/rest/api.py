@@ -25,6 +25,8 @@ from kvorum_server.http.rest.keys import delete_key, get_key, put_key
 from kvorum_server.http.rest.ranges import WATCH_PATH, Ranges
 from kvorum_server.http.rest.urls import Parameters
 from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.paced_task import Paced
+from kvorum_server.transport.pacing import Lane
 from kvorum_server.transport.remote_caller import RemoteCaller, token_in
 
 PREFIXES: Final = ("/v1/kv", WATCH_PATH)
@@ -78,6 +80,7 @@ class RestApi:
         Each path must also be a key of ``call_guard.REQUIREMENTS``, the table of required
         permissions.
         """
+        self._lanes = {path: Lane(calls.pacer) for path in self.operations}
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -101,7 +104,7 @@ class RestApi:
                 backend.embedded() as client,
             ):
                 call = RestCall(request, parameters, exchange, backend, client)
-                return await _serve(operation, call)
+                return await Paced(_serve(operation, call), self._lanes[path])
         except (KvorumError, RestError) as error:
             return rest_error(error).response()
 

@@ -26,6 +26,7 @@ from kvorum_server.transport.http2.messages import (
     trailers_for,
 )
 from kvorum_server.transport.http2.outbox import Outbox
+from kvorum_server.transport.pacing import Lane
 from kvorum_server.transport.status import Metadata, Status
 
 NEVER: Final = float("inf")
@@ -77,7 +78,8 @@ class CallCounts:
 class CallContext:
     """The state that all calls on one HTTP/2 connection share."""
 
-    def __init__(self, engine: Engine, outbox: Outbox, requests: RequestBudget) -> None:
+    def __init__(self, engine: Engine, outbox: Outbox, requests: RequestBudget, lane: Lane) -> None:
+        self.lane = lane
         self.engine = engine
         self.outbox = outbox
         self.requests = requests
@@ -128,6 +130,10 @@ class Call:
         """The memory that :meth:`account` has last reported."""
         self._is_paused = False
         self._has_sent_headers = False
+
+    @property
+    def lane(self) -> Lane:
+        return self._context.lane
 
     # --- Receiving ---
 
@@ -225,7 +231,7 @@ class Call:
 
     def _pass_to_handler(self, message: bytes) -> None:
         # The caller may have lost its access since the headers, so a late message needs a recheck.
-        # Held memory reveals such a message, because `Http2Connection.receive` runs `account` for
+        # Held memory reveals such a message, because `Http2Connection.parse` runs `account` for
         # every call whose message did not arrive together with its headers.
         is_late = self._held_bytes > 0 and not self.has_request
         self.has_request = True

@@ -31,6 +31,7 @@ from kvorum_server.transport.http2.engine import (
 )
 from kvorum_server.transport.http2.messages import BadRequest
 from kvorum_server.transport.http2.outbox import PROGRESS_BYTES_MIN, Outbox
+from kvorum_server.transport.pacing import Lane
 from kvorum_server.transport.status import Status
 
 Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
@@ -70,13 +71,16 @@ class Http2Connection:
         streams_max: int,
         requests: RequestBudget,
         replies: ReplyBudget,
+        lane: Lane,
     ) -> None:
         self._route = route
         self._engine = start_engine(streams_max)
         self._authority_repair = AuthorityRepair()
         self._replies = replies
         self.outbox = Outbox(self._engine, replies, wake)
-        self._context = CallContext(self._engine, self.outbox, requests)
+        self._context = CallContext(self._engine, self.outbox, requests, lane)
+        self.unparsed = b""
+        """The received bytes that did not fit into the time slice (see ``transport/pacing.py``)."""
         self._calls: dict[int, Call] = {}
         self.is_closed = False
         """Whether the socket must be closed after writing the remaining output."""
@@ -93,15 +97,23 @@ class Http2Connection:
 
     # --- Input ---
 
-    def receive(self, data: bytes, now: float) -> int:
-        """Process bytes from the client, and return the number of calls that they start."""
-        self._context.now = now
-        self._silent_ticks = 0
+    def receive(self, data: bytes) -> None:
+        """Add bytes from the client to ``unparsed``."""
         if self._authority_repair.is_needed:
             data = self._authority_repair.filter(data)
+        self.unparsed += data
+
+    def parse(self, now: float) -> None:
+        """Process ``unparsed`` and start its calls, until the time slice is used up."""
+        self._context.now = now
+        self._silent_ticks = 0
+        data, self.unparsed = self.unparsed, b""
         started: list[Call] = []
         for offset in range(0, len(data), SLICE_BYTES):
             if self.is_closed:
+                break
+            if offset and self._context.lane.pacer.must_yield:
+                self.unparsed = data[offset:]
                 break
             try:
                 self._engine.receive_data(data[offset : offset + SLICE_BYTES])
@@ -114,7 +126,6 @@ class Http2Connection:
             if not call.has_request:
                 call.account()
         self.outbox.request_flush()
-        return len(started)
 
     def _handle_events(self, started: list[Call]) -> None:
         calls = self._calls

@@ -15,11 +15,8 @@ from kvorum_server.transport.http2.connection import (
 )
 from kvorum_server.transport.http2.plain_call import PlainCall, PlainQueue, request_head
 from kvorum_server.transport.http2.router import HeaderFields, Method, Router
+from kvorum_server.transport.pacing import Lane, Pacer
 
-CALLS_PER_ITERATION = 1024
-"""After a read with more new calls than this, the connection is not read for one event loop
-iteration, so that other work can run.
-"""
 LINGER_SECONDS = 1.0
 """How long to wait for the client to close. Closing first could discard the last responses."""
 SHUTDOWN_PING_SECONDS = 0.5
@@ -45,6 +42,7 @@ class Http2Server:
         http: Callable[[], asyncio.Protocol],
         streams_max: int,
         replies: ReplyBudget,
+        pacer: Pacer,
     ) -> None:
         self.methods = {path.encode(): method for path, method in methods.items()}
         self.authorize = authorize
@@ -53,6 +51,7 @@ class Http2Server:
         self.streams_max = streams_max
         self.requests = RequestBudget()
         self.replies = replies
+        self.pacer = pacer
         self._protocols: dict[Http2Protocol, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopping = False
@@ -136,36 +135,65 @@ class Http2Protocol(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._server = server
         self._router = Router(connection, server.methods, server.authorize, open_plain)
+        self._lane = Lane(server.pacer)
         self.http2 = Http2Connection(
             self._router.route,
             self._flush_soon,
             streams_max=server.streams_max,
             requests=server.requests,
             replies=server.replies,
+            lane=self._lane,
         )
         self._transport = transport
         self._is_full = False
         """Whether the transport's write buffer is full."""
+        self._is_parse_queued = False
+        """Whether received bytes wait in the lane. The transport is not read during that time."""
         self._linger: asyncio.TimerHandle | None = None
         self.lost: asyncio.Future[None] = self._loop.create_future()
 
     def data_received(self, data: bytes) -> None:
+        self.http2.receive(data)
+        if self._is_parse_queued:
+            return
+        pacer = self._lane.pacer
+        if pacer.must_queue:
+            self._queue_parse()
+        else:
+            pacer.run_now(self._parse)
+
+    def _queue_parse(self) -> None:
+        if not self._transport.is_closing():
+            self._is_parse_queued = True
+            self._transport.pause_reading()
+            self._lane.queue(self._parse_queued)
+
+    def _parse_queued(self) -> None:
+        self._is_parse_queued = False
+        try:
+            self._parse()
+        except Exception:
+            self.abort()  # as asyncio does if `data_received` fails
+            raise
+        self._resume_reading()
+
+    def _parse(self) -> None:
         """Start any new calls, and send the responses that are already available."""
         self.http2.outbox.is_flush_due = True  # the flush below makes a scheduled one unnecessary
         was_full = self._is_full
         self._router.set_accounts_version(self._server.accounts_version())
-        if self.http2.receive(data, self._loop.time()) > CALLS_PER_ITERATION:
-            self._transport.pause_reading()
-            self._loop.call_soon(self._resume_reading)
+        self.http2.parse(self._loop.time())
         self.flush()
-        if was_full and not self._transport.is_closing():
+        if self.http2.unparsed:
+            self._queue_parse()
+        elif was_full and not self._transport.is_closing():
             # Stop reading while the write buffer is full, because every request, even a ping, adds
             # to the output. `resume_writing` allows another read whenever the buffer drains, so
             # cancellations and pings are still read during a long download.
             self._transport.pause_reading()
 
     def _resume_reading(self) -> None:
-        if not (self._is_full or self._transport.is_closing()):
+        if not (self._is_full or self._is_parse_queued or self._transport.is_closing()):
             self._transport.resume_reading()
 
     def _flush_soon(self) -> None:

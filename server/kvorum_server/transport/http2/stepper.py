@@ -1,13 +1,16 @@
 """Runs a coroutine without an asyncio task, to save time in short calls.
 
-A stepped coroutine starts immediately, and resumes as soon as the ``Pending`` that it awaits is
-complete. It may also await futures. It has no current task and no context of its own, so it must
-not use ``asyncio.timeout`` or set context variables.
+A stepped coroutine starts immediately. It resumes when the ``Pending`` that it awaits is complete:
+immediately, or during a burst in a later event loop iteration (see ``transport/pacing.py``). It may
+also await futures. It has no current task and no context of its own, so it must not use
+``asyncio.timeout`` or set context variables.
 """
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Final
+
+from kvorum_server.transport.pacing import Lane
 
 _ENDED: Final = object()
 
@@ -28,7 +31,7 @@ class Pending:
         self.is_done = True
         stepper, self.stepper = self.stepper, None
         if stepper is not None:
-            stepper.step()
+            stepper.resume()
         elif self._future is not None and not self._future.done():
             self._future.set_result(None)
 
@@ -51,11 +54,12 @@ class Pending:
 
 
 class Stepper:
-    """Runs the coroutine `work`. `failed` receives any exception that `work` raises."""
+    """Runs the coroutine `work` in `lane`. `failed` receives any exception that `work` raises."""
 
     def __init__(
-        self, work: Coroutine[Any, None, None], failed: Callable[[Exception], None]
+        self, work: Coroutine[Any, None, None], failed: Callable[[Exception], None], lane: Lane
     ) -> None:
+        self._lane = lane
         self._work = work.__await__()
         self._failed: Callable[[Exception], None] | None = failed
         """None once the coroutine has ended. This breaks a reference cycle, because `failed` is a
@@ -64,9 +68,12 @@ class Stepper:
         self._awaited: Any = None
         self._must_cancel = False
 
-    def step(self, _: object = None) -> None:
+    def resume(self, _: object = None) -> None:
+        self._awaited = None  # while the step is queued, `cancel` has no operation to stop
+        self._lane.run(self.step)
+
+    def step(self) -> None:
         """Run the coroutine until it waits or ends."""
-        self._awaited = None
         _steppers.append(self)
         try:
             if self._must_cancel:
@@ -90,11 +97,11 @@ class Stepper:
         if isinstance(awaited, Pending):
             awaited.stepper = self
         elif awaited is None:  # a bare yield, as in asyncio.sleep(0)
-            asyncio.get_running_loop().call_soon(self.step)
+            asyncio.get_running_loop().call_soon(self.resume)
         else:
             # A future sets this flag when it is awaited, and expects its task to clear it.
             awaited._asyncio_future_blocking = False
-            awaited.add_done_callback(self.step)
+            awaited.add_done_callback(self.resume)
         if self._must_cancel:  # `cancel` was called during this step
             self.cancel()
 

@@ -29,6 +29,7 @@ from kvorum_server.peers.peer_connections import PeerConnections
 from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.node_tls import NodeDialler, open_tls
+from kvorum_server.transport.pacing import Pacer
 from kvorum_server.types import (
     Contact,
 )
@@ -133,6 +134,7 @@ class Node:
             tls=tls,
             tls_policy=tls_policy_of(config),
             replies=self.replies,
+            pacer=Pacer(),
             tasks=Tasks(self.failures.append),
             fail=self.failures.append,
         )

@@ -14,6 +14,7 @@ from kvorum_server.transport.http2.router import PACKAGE
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.listener import Listener
+from kvorum_server.transport.pacing import Pacer
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 from tests.kit.access import open_guard
@@ -36,6 +37,7 @@ def new_listener(
         http=asyncio.Protocol,
         streams_max=100,
         replies=ReplyBudget(bytes_max=64 << 20, connection_bytes_max=8 << 20),
+        pacer=Pacer(),
     )
     return Listener(
         handlers,

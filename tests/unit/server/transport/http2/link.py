@@ -1,9 +1,11 @@
 """Connects raw clients to ``Http2Connection`` in memory and in virtual time."""
 
+from kvorum_server.storage.time_slice import stopped_clock
 from kvorum_server.transport.http2.budgets import ReplyBudget, RequestBudget
 from kvorum_server.transport.http2.call import PLAIN, STREAMING, UNARY, UNARY_OPEN, Call
 from kvorum_server.transport.http2.connection import TICK_SECONDS, Http2Connection
 from kvorum_server.transport.http2.messages import parse_timeout
+from kvorum_server.transport.pacing import Lane, Pacer
 from kvorum_server.transport.status import Status
 from tests.kit.http2 import WINDOW_MAX, RawClient
 
@@ -99,6 +101,7 @@ class Link(RawClient):
             streams_max=streams,
             requests=node.requests,
             replies=node.replies,
+            lane=Lane(Pacer(stopped_clock)),
         )
 
     def _route(self, call: Call, fields: tuple[tuple[bytes, bytes], ...]) -> None:
@@ -108,6 +111,11 @@ class Link(RawClient):
             call.deadline = call.received_at + parse_timeout(headers[b"grpc-timeout"])
         call.kind, call.encoding = KINDS.get(kind, UNARY), headers.get(b"grpc-encoding", b"")
         call.handler = self.handlers[call.stream_id] = Handler(call, action)
+
+    def deliver(self, data: bytes) -> None:
+        """Let the server process `data`."""
+        self.server.receive(data)
+        self.server.parse(self._node.now)
 
     def flush(self) -> bytes:
         """Return the server's output, as its driver would write it."""
@@ -127,7 +135,7 @@ class Link(RawClient):
         """Pass bytes in both directions until neither side has any."""
         while True:
             if self.output:
-                self.server.receive(self.take_output(), self._node.now)
+                self.deliver(self.take_output())
             self.receive(self.flush())
             if not self.output:
                 return

@@ -19,7 +19,7 @@ def test_independent_http2_implementation_completes_a_call(node: Node) -> None:
     client.initiate_connection()
     client.send_headers(1, request_headers("/unary/echo"))
     client.send_data(1, message(b"hi"), end_stream=True)
-    link.server.receive(client.data_to_send(), 0)
+    link.deliver(client.data_to_send())
     *_, data, trailers, end = client.receive_data(link.flush())
     assert isinstance(data, h2.events.DataReceived)
     assert isinstance(trailers, h2.events.TrailersReceived)

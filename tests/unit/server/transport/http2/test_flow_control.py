@@ -106,7 +106,7 @@ def test_call_paused_before_the_settings_are_acknowledged_gets_no_window(node: N
     link = Link(node, WINDOW_MAX, WINDOW_MAX, streams=10)
     node.links.append(link)
     response = link.start("/stream/hold")
-    link.server.receive(link.take_output(), node.now)
+    link.deliver(link.take_output())
     link.handlers[1].call.pause_reading()
     link.exchange()
     link.send(response, bytes(STREAM_WINDOW_BYTES))

@@ -48,7 +48,7 @@ def outcomes(calls: Calls, frame_sizes: list[int], read_sizes: list[int]) -> lis
     node = Node()
     link = prepare(node, calls, frame_sizes)
     for part in split(link.take_output(), read_sizes):
-        link.server.receive(part, 0)
+        link.deliver(part)
         link.receive(link.flush())
     node.assert_idle()
     assert all(one.is_ended for one in link.responses.values())
@@ -79,7 +79,7 @@ def test_garbled_bytes_leave_nothing_behind(
         start = -distance % len(data)
         data[start : start + length] = replacement
     for part in split(bytes(data), sizes):
-        link.server.receive(part, 0)
+        link.deliver(part)
         link.flush()
     assert_closes_cleanly(node, link)
 
@@ -105,7 +105,7 @@ STEPS: list[Callable[[Node, Link, int, int], object]] = [
     lambda node, link, stream, n: link.set_window(n * 100),
     lambda node, link, stream, n: any_frame(link, stream, n),
     lambda node, link, stream, n: link.exchange(),
-    lambda node, link, stream, n: link.server.receive(link.take_output(), node.now),
+    lambda node, link, stream, n: link.deliver(link.take_output()),
     lambda node, link, stream, n: node.wait(n % 9),
     lambda node, link, stream, n: link.server.begin_shutdown() if n > 900 else None,
 ]

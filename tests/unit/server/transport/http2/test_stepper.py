@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
+from kvorum_server.storage.time_slice import stopped_clock
 from kvorum_server.transport.http2.stepper import Pending, Stepper
+from kvorum_server.transport.pacing import Lane, Pacer
 
 
 def stepping(*awaitables):
@@ -20,7 +22,7 @@ def stepping(*awaitables):
             steps.append("cancelled")
             raise
 
-    stepper = Stepper(work(), steps.append)
+    stepper = Stepper(work(), steps.append, Lane(Pacer(stopped_clock)))
     stepper.step()
     return stepper, steps
 
