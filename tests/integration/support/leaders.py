@@ -17,17 +17,18 @@ preferred leader would also start a new term.
 """
 
 
-async def lead_once(cluster: Cluster, node: NodeProcess) -> None:
-    """Make `node` the leader of group 0, which stores the cluster's metadata.
+async def lead_once(cluster: Cluster, node: NodeProcess, group: int = 0) -> None:
+    """Make `node` the leader of `group`. The default group stores the cluster's metadata.
 
-    The cluster does not rebalance this group's leadership, so it does not undo the transfer.
+    The cluster does not rebalance that group's leadership, so it does not undo the transfer. For
+    another group, start the nodes with `PATIENT`.
     """
     async with cluster.client() as kv:
 
         async def is_leader() -> bool:
             status = await cluster.status(node)
-            if status is None or status.groups[0].role != "leader":
-                await kv.transfer_leadership(0, node.name)
+            if status is None or status.groups[group].role != "leader":
+                await kv.transfer_leadership(group, node.name)
                 return False
             return True
 

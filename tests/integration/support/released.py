@@ -1,5 +1,6 @@
 """Earlier releases, built from the Git history, to run beside the current code."""
 
+import asyncio
 import compileall
 import fcntl
 import os
@@ -13,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.cluster import Cluster, eventually
+from tests.kit.cluster import Cluster, eventually, run_program
+from tests.kit.fork_server import KVORUM
 
 
 @dataclass(frozen=True)
@@ -102,3 +104,11 @@ async def wait_for_level(cluster: Cluster, level: int) -> None:
             return (await kv.membership()).level == level
 
         await eventually(is_reached, f"the feature level is {level}")
+
+
+async def check_replicas_agree(cluster: Cluster) -> None:
+    """Fail if the replicas of any group, the catalog included, have different rows."""
+    shell = await asyncio.to_thread(
+        run_program, KVORUM, "verify", KVORUM_ENDPOINTS=cluster.endpoints
+    )
+    assert shell.returncode == 0, shell.stdout + shell.stderr

@@ -10,16 +10,20 @@ from pathlib import Path
 import pytest
 
 from tests.integration.support.leaders import lead_once
-from tests.integration.support.released import RELEASES, Release, installed, wait_for_level
+from tests.integration.support.released import (
+    RELEASES,
+    Release,
+    check_replicas_agree,
+    installed,
+    wait_for_level,
+)
 from tests.kit.cluster import (
     Cluster,
     NodeProcess,
     Program,
     eventually,
     python_path,
-    run_program,
 )
-from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, guarded_cluster
 from tests.kit.tiers import rotated_after
 
@@ -72,14 +76,6 @@ async def replace(cluster: Cluster, node: NodeProcess, modules: Path) -> None:
         return all(group.leader and group.lag < 1000 for group in status.groups)
 
     await eventually(has_rejoined, f"{node.name} has rejoined")
-
-
-async def check_replicas_agree(cluster: Cluster) -> None:
-    """Fail if the replicas of any group, the catalog included, have different rows."""
-    shell = await asyncio.to_thread(
-        run_program, KVORUM, "verify", KVORUM_ENDPOINTS=cluster.endpoints
-    )
-    assert shell.returncode == 0, shell.stdout + shell.stderr
 
 
 @pytest.mark.parametrize("old_node", [0, 2], ids=["old node first", "old node last"])

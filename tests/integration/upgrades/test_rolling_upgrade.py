@@ -8,7 +8,6 @@ import random
 import re
 import signal
 import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -31,6 +30,7 @@ from tests.integration.support.released import (
     wait_for_level,
 )
 from tests.integration.upgrades import upgrade_load
+from tests.integration.upgrades.load_process import LoadProcess, load_process
 from tests.integration.upgrades.upgrade_load import ACCOUNTS, LARGE, number_in
 from tests.kit.cluster import (
     POLL_SECONDS_MAX,
@@ -57,37 +57,6 @@ OPTIONS = (
     # The test chooses the leaders.
     *("--preferred-leader-wait-ms", "3600000"),
 )
-
-
-class LoadProcess:
-    """A running ``upgrade_load.py``. Its traceback appears in the captured standard error."""
-
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        self.input, self._output = process.stdin, process.stdout
-
-    async def line(self) -> str:
-        line = await self._output.readline()
-        assert line, "the load has failed; see its traceback"
-        return line.decode().strip()
-
-
-@contextlib.asynccontextmanager
-async def load_process(modules: Path | None, *arguments: str) -> AsyncIterator[LoadProcess]:
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", upgrade_load.__file__, *arguments),
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-        env=os.environ | {"PYTHONPATH": python_path(modules)},
-        limit=1 << 24,
-    )
-    try:
-        yield LoadProcess(process)
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
 
 
 async def check_shared_keys(kv: AsyncClient, loads: Iterable[LoadProcess]) -> None:
@@ -355,8 +324,8 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
     history = History()
     async with (
         cluster.client() as kv,
-        load_process(old, cluster.endpoints, "old") as old_load,
-        load_process(None, cluster.endpoints, "new", cluster.transport) as new_load,
+        load_process(upgrade_load, old, cluster.endpoints, "old") as old_load,
+        load_process(upgrade_load, None, cluster.endpoints, "new", cluster.transport) as new_load,
         working([cluster.client(), cluster.client()], history, pause=0.1),
     ):
         assert await old_load.line() == release.version
