@@ -48,6 +48,11 @@ def test_generated_script_has_the_results_of_a_release(comparison, seed, version
     comparison.check(version, seed)
 
 
+@pytest.mark.parametrize("seed", [102, 113])
+def test_block_in_a_moving_generator_has_the_results_of_a_release(comparison, seed):
+    comparison.check("0.6.0", seed)
+
+
 def test_comparison_detects_mutant(comparison, monkeypatch):
     let_child_own(monkeypatch)
     with pytest.raises(Violation, match="'owned' differs"):
