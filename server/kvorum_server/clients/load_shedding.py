@@ -26,7 +26,7 @@ does at a time.
 
 from typing import TypeAlias
 
-from kvorum_server.replica.batching import retry_after_ms
+from kvorum_server.replica.rejections import retry_after_ms
 
 Connection: TypeAlias = int | str
 """An integer for a stream of kvorum's own protocol, or a string for a gRPC or HTTP connection."""

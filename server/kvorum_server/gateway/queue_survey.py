@@ -17,8 +17,8 @@ from kvorum_server.auth.subjects import subject_of
 from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.sdk import Inspection, Keys, RecipeKey, prefix_end
-from kvorum_server.kv.commands.space_admission import QUEUE_PREFIX
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.replica.admission.space import QUEUE_PREFIX
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 

@@ -5,7 +5,7 @@ leases are returned immediately. A range becomes a ``RangeScan``, which reads a 
 several steps so that it does not block the event loop.
 
 ``versions/history.py`` and ``versions/scan.py`` implement past revisions and pagination. A query
-has already been authorized by ``replica/requests.py``, and has waited for its read round, if any,
+has already been authorized by ``replica/queries.py``, and has waited for its read round, if any,
 in ``replica/reads.py``.
 """
 
@@ -155,7 +155,7 @@ class Queries:
         """Raise LOCKED if the stale read `query` covers a write lock that is older than the
         allowed staleness.
         """
-        # `replica/requests.py` has set `query.asked_at` to the current time minus the allowed
+        # `replica/queries.py` has set `query.asked_at` to the current time minus the allowed
         # staleness, so the result must include all writes committed by then. A transaction that
         # already held its locks then may have committed in another partition. A transaction with
         # newer locks cannot have.

@@ -19,12 +19,12 @@ def follow_limits(catalog: CatalogMachine, replicas: Iterable[Replica]) -> Submi
     for replica in replicas:
         if not replica.is_leader:
             continue
-        replica.requests.set_limits(catalog.config)
+        replica.set_limits(catalog.config)
         config = replica.machine.config
         if (current := limits_of(config)) != wanted:
             lost.update(higher_limits(catalog.config, current))
             if missing := higher_limits(config, wanted):
-                replica.requests.submit_own(Submission(adopt_limits=RaiseLimits(limits=missing)))
+                replica.upkeep.submit(Submission(adopt_limits=RaiseLimits(limits=missing)))
     return Submission(raise_limits=RaiseLimits(limits=lost)) if lost else None
 
 

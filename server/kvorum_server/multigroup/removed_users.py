@@ -33,5 +33,5 @@ def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -
         has_more |= len(commands) >= COMMANDS_MAX
         for command in commands:
             name = b"release " + command.SerializeToString()
-            replica.requests.queue_follow_up(name, command, COMMANDS_MAX, is_urgent=False)
+            replica.upkeep.queue_follow_up(name, command, COMMANDS_MAX, is_urgent=False)
     return has_more

@@ -1,7 +1,7 @@
 """The policy for a node's disk space: when writes stop, and how much old data is kept.
 
 ``DiskSpace`` takes one measurement per tick and publishes it as an immutable ``SpaceStatus``.
-``kv/commands/space_admission.py`` decides which commands may run when space is short, and
+``replica/admission/space.py`` decides which commands may run when space is short, and
 ``reclaim.py`` returns space to the file system.
 
 Only a leader enforces the quota, by rejecting writes that add data before they enter the log. The

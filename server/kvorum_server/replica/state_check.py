@@ -19,8 +19,8 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import has_majority
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
-from kvorum_server.replica.requests import Requests
 from kvorum_server.replica.state_hash import StateHasher
+from kvorum_server.replica.upkeep import Upkeep
 from kvorum_server.state_machine import HASH_FORMAT
 from kvorum_server.storage.engine import Engine
 from kvorum_server.types import (
@@ -146,13 +146,13 @@ class StateCheck:
     def __init__(
         self,
         replica: ReplicaBase,
-        requests: Requests,
+        upkeep: Upkeep,
         config: Config,
         *,
         lose_state: Callable[[Outbox], None],
     ) -> None:
         self._replica = replica
-        self._requests = requests
+        self._upkeep = upkeep
         self._lose_state = lose_state
         self._config = config
         self._due_index: int | None = None
@@ -349,7 +349,7 @@ class StateCheck:
 
     def _propose_when_due(self) -> None:
         replica = self._replica
-        if not replica.is_leader or self._requests.stopping:
+        if not replica.is_leader or replica.stopping:
             return
         if self._proposed_ticks > 0:
             self._proposed_ticks -= 1
@@ -358,7 +358,7 @@ class StateCheck:
         # Do not use scarce disk space for an entry that changes nothing.
         if is_due and not self._is_in_progress and not replica.quorum_is_full():
             self._proposed_ticks = RESEND_TICKS
-            self._requests.submit_own(Submission(hash_state=HashState(format=self._format)))
+            self._upkeep.submit(Submission(hash_state=HashState(format=self._format)))
 
     @property
     def _is_in_progress(self) -> bool:

@@ -20,7 +20,7 @@ KEPT = frozenset(
     name
     for names in (
         # Constants.
-        "Admission Config KvMachine._handlers KvMachine._session_handlers",
+        "Validator Config KvMachine._handlers KvMachine._session_handlers",
         # Replicated state and the log, which outlive clients.
         "AccountTable CatalogMachine Log WriteAheadLog SessionTable._sessions Owners",
         "LeaseTable._leases LeaseTable._only_keys DeadlineHeap TtlIndex.counts",
@@ -30,7 +30,7 @@ KEPT = frozenset(
         "Leader.followers Leader._not_contacted ReadRounds._acknowledged ReplicaRegistry.retired",
         "MembershipManager._seen MembershipManager._settled MembershipManager._up_to_date",
         "Absences BackupTimes",
-        "DiskSpace._full_since Fitness LeaderlessGroups._since Requests._own",
+        "DiskSpace._full_since Fitness LeaderlessGroups._since Upkeep._in_flight",
         "Replica._logged_role Replica._sender_nodes Replica.gone StateCheck._hashes",
         # Caches and samples of a limited size.
         "Access._compiled Auditor._recent Changes._marks ClientStreams._callers",

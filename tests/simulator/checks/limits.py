@@ -21,11 +21,11 @@ ENTRY_SLACK_BYTES = 4 * KIB
 
 def queues(replica: Replica, config: Config) -> Iterator[tuple[str, int, int]]:
     """Yield the name, length and limit of each queue of `replica`."""
-    requests, raised = replica.requests, replica.machine.config
+    raised = replica.machine.config
     # A node may propose a few internal commands after its clients have reached the limit.
     pending_max = config.pending_commands_max + FOLLOW_UPS_MAX
-    yield "pending commands", requests.pending_commands, pending_max
-    yield "waiting queries", requests.reads.waiting, config.pending_commands_max
+    yield "pending commands", replica.admission.pending_commands, pending_max
+    yield "waiting queries", replica.reads.waiting, config.pending_commands_max
     yield "sessions", replica.machine.status().sessions, raised.sessions_max
     yield "leases", replica.machine.status().counted_leases, raised.leases_max
     yield "snapshot chunks in flight", replica.transfers.chunks_in_flight, config.snapshot_window

@@ -5,6 +5,7 @@ import sys
 import pytest
 
 from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.replica.admission.control import Admission
 from kvorum_server.replica.requests import Requests
 
 
@@ -15,5 +16,5 @@ def lead_before_applying(patch: pytest.MonkeyPatch) -> None:
 
 def admit_by_command_count(patch: pytest.MonkeyPatch) -> None:
     """A leader limits only the number of unapplied commands, and renewals wait for all of them."""
-    patch.setattr(Requests, "_free_work", lambda self: sys.maxsize)
+    patch.setattr(Admission, "_free_work", lambda self: sys.maxsize)
     patch.setattr(Requests, "is_overdue", lambda self, entry: False)

@@ -11,7 +11,7 @@ from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.multigroup import membership, raised_limits
-from kvorum_server.replica.requests import Requests
+from kvorum_server.replica.upkeep import Upkeep
 
 END_OF_TIME = 1 << 62
 
@@ -63,10 +63,10 @@ def expire_renewed_lease(patch: pytest.MonkeyPatch) -> None:
 
 def propose_each_expiry_once(patch: pytest.MonkeyPatch) -> None:
     """A leader proposes each expiry only once, so a lost proposal leaves the lease forever."""
-    original = Requests.submit_own
-    proposed: WeakKeyDictionary[Requests, set[int]] = WeakKeyDictionary()
+    original = Upkeep.submit
+    proposed: WeakKeyDictionary[Upkeep, set[int]] = WeakKeyDictionary()
 
-    def submit_own(self: Requests, submission: Submission) -> None:
+    def submit(self: Upkeep, submission: Submission) -> None:
         known = proposed.setdefault(self, set())
         leases = [one for one in submission.lease_expire.leases if one not in known]
         known.update(leases)
@@ -75,7 +75,7 @@ def propose_each_expiry_once(patch: pytest.MonkeyPatch) -> None:
         if leases or not submission.HasField("lease_expire"):
             original(self, submission)
 
-    patch.setattr(Requests, "submit_own", submit_own)
+    patch.setattr(Upkeep, "submit", submit)
 
 
 def switch_limits_with_the_catalog(patch: pytest.MonkeyPatch) -> None:

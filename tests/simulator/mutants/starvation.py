@@ -5,18 +5,18 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.transactions.intents import Intents
 from kvorum_server.kv.transactions.lock_queue import LockQueue
 from kvorum_server.multigroup import group_requests
-from kvorum_server.replica.requests import Requests
+from kvorum_server.replica.upkeep import Upkeep
 
 
 def share_one_upkeep_slot(patch):
     """A leader proposes maintenance only while no other internal command is in flight."""
-    original = Requests.submit_own
+    original = Upkeep.submit
 
-    def submit_own(self, submission):
-        if not self._own.total():
+    def submit(self, submission):
+        if not self._in_flight.total():
             original(self, submission)
 
-    patch.setattr(Requests, "submit_own", submit_own)
+    patch.setattr(Upkeep, "submit", submit)
 
 
 def propose_only_the_first_upkeep(patch):

@@ -37,7 +37,7 @@ def test_token_used_at_follower_is_renewed_in_every_catalog():
     with quiet_cluster(nodes=3, config=Config()) as setup:
         run_for(setup, 4)
         leader = catalog_node(setup, leads=True).manager.replicas[CATALOG_GROUP]
-        leader.requests.submit_own(Submission(add_user=AddUser(name="ann")))
+        leader.upkeep.submit(Submission(add_user=AddUser(name="ann")))
         run_for(setup, 3)
         access = catalog_node(setup, leads=False).manager.access
         user = access.user("ann")

@@ -15,7 +15,7 @@ from kvorum._core.link import SILENCE_SECONDS
 from kvorum._core.results import LEASE_REVOKE
 from kvorum._errors import LeaseNotFound, LimitExceeded, RangeTooLarge, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.kv.commands.space_admission import TOO_LARGE
+from kvorum_server.kv.commands.delete_pacing import TOO_LARGE
 from tests.unit.client.dispatcher_setup import (
     GROUP,
     SESSION,

@@ -189,7 +189,7 @@ def test_all_groups_converge_even_if_the_catalog_lost_a_raise():
     cluster.submit(raising(leases_max=200_000))
     cluster.tick(50)
     manager = cluster.leader(1).manager
-    manager.replicas[1].requests.submit_own(adopting(sessions_max=300_000))
+    manager.replicas[1].upkeep.submit(adopting(sessions_max=300_000))
     wanted = limits_of(Config(leases_max=200_000, sessions_max=300_000))
     replicas = [one for node in cluster.machines for one in node.manager.replicas.values()]
     cluster.until(lambda: all(highest_limits([one]) == wanted for one in replicas))

@@ -110,7 +110,7 @@ class Operations:
         return key
 
     def check_written(self, key: bytes) -> None:
-        """Reject a duplicate write that ``Admission`` cannot detect, because it involves a key that
+        """Reject a duplicate write that ``Validator`` cannot detect, because it involves a key that
         is known only when the txn runs: that of a sequential put or of a revoked lease.
         """
         if self._versions.has_written(key):

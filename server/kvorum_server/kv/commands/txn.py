@@ -150,7 +150,7 @@ class TxnExecution:
                 raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        # `Admission` has rejected duplicate writes among the keys that the command names.
+        # `Validator` has rejected duplicate writes among the keys that the command names.
         if self._has_unnamed_keys:
             self._operations.check_written(key)
 

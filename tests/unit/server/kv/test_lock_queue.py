@@ -12,7 +12,7 @@ from kvorum_server.kv.transactions.lock_queue import (
     WRITE_DELAY_MS_MAX,
 )
 from kvorum_server.kv.transactions.queue_entries import WAIT_MS_MIN
-from kvorum_server.replica.batching import admit
+from kvorum_server.replica.admission.checks import admit
 from tests.unit.server.kv.kv_harness import Harness
 
 GROUP, ELSEWHERE = 1, 2

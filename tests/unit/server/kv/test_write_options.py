@@ -5,7 +5,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import LIMIT_EXCEEDED, LOCKED, Put, Submission
 from kvorum_server.config import Config
-from kvorum_server.replica.batching import _check_level
+from kvorum_server.replica.admission.levels import check_level
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.transaction_setup import OTHER, decide, finish, prepare
 
@@ -83,8 +83,8 @@ def test_sequential_put_locks_only_future_keys(group):
 @pytest.mark.parametrize("command", [prepare, decide])
 @pytest.mark.parametrize("put", [APPEND, Put(ttl_ms=1), Put(lease=1), Put(ignore_lease=True)])
 def test_options_need_level_7(command, put):
-    assert "level 7" in _check_level(command(part(put)), 6).message
-    assert _check_level(command(part(put)), 7) is None
+    assert "level 7" in check_level(command(part(put)), 6).message
+    assert check_level(command(part(put)), 7) is None
 
 
 def test_plain_increment_rejects_a_ttl(group):

@@ -76,4 +76,4 @@ def test_collected_command_is_safe_to_retry_after_leader_change(command, urgent)
     leader.turn(Received(other.identity, (envelope,)))
     assert leader.error(appended).code == wire.UNCERTAIN
     assert leader.error(collected).code == wire.NOT_LEADER
-    assert leader.replica.requests.pending_commands == 0
+    assert leader.replica.admission.pending_commands == 0

@@ -8,7 +8,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import DISK_FULL, Compact, Submission
 from kvorum_server.config import KIB
 from kvorum_server.events import Proposed
-from kvorum_server.kv.commands.space_admission import PAUSED
+from kvorum_server.kv.commands.delete_pacing import PAUSED
 from kvorum_server.multigroup.checkpoints import FULL_DISK_MS
 from kvorum_server.node.status import alarms
 from kvorum_server.storage.rows import Table, table_end, table_prefix

@@ -9,7 +9,7 @@ from kvorum_server.config import Config
 from kvorum_server.events import Proposed
 from kvorum_server.multigroup.group_requests import EARLY_RETRIES_MAX, RETRY_TICKS_MIN
 from kvorum_server.multigroup.leadership import hand_over
-from kvorum_server.replica.batching import busy_result
+from kvorum_server.replica.rejections import busy_result
 from kvorum_server.types import AppendRequest, GroupAnswer, GroupCall, GroupId
 from tests.unit.server.kv.transaction_setup import decide
 from tests.unit.server.multigroup.manager_setup import (

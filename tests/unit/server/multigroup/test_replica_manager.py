@@ -154,7 +154,7 @@ def test_disconnect_drops_pending_reads() -> None:
     machine.turn(Queried(CLIENT, GROUP, machine.request(), (get(b"k"),)), Disconnected(CLIENT))
     machine.settle()
     assert set(machine.answers) == {request}
-    assert machine.replica.requests.reads.waiting == 0
+    assert machine.replica.reads.waiting == 0
 
 
 def test_request_for_absent_group_returns_wrong_group() -> None:

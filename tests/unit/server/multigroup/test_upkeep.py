@@ -21,15 +21,15 @@ def last_stamp(machine):
 
 def test_upkeep_kinds_are_proposed_while_other_kinds_are_in_flight():
     leader = trio().machines[0]
-    requests = leader.replica.requests
+    upkeep = leader.replica.upkeep
     settle = wire.Submission(settle=wire.Settle())
-    requests.queue_follow_up(b"name", settle, 10, is_urgent=True)
+    upkeep.queue_follow_up(b"name", settle, 10, is_urgent=True)
     leader.turn(Ticked(leader.free_bytes))
     for _ in range(2):
-        requests.submit_own(wire.Submission(lease_expire=wire.LeaseExpire()))
-        requests.submit_own(wire.Submission(forget=wire.Forget()))
+        upkeep.submit(wire.Submission(lease_expire=wire.LeaseExpire()))
+        upkeep.submit(wire.Submission(forget=wire.Forget()))
         leader.turn(Ticked(leader.free_bytes))
-    assert requests.pending_commands == 3
+    assert leader.replica.admission.pending_commands == 3
 
 
 def test_expiry_that_found_the_log_full_goes_before_new_writes():

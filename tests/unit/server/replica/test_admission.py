@@ -17,14 +17,10 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.events import Proposed
-from kvorum_server.kv.commands.space_admission import FREEING_COMMANDS, QUEUE_PREFIX
-from kvorum_server.replica.batching import (
-    Admitted,
-    Batcher,
-    admit,
-    busy_result,
-    error_result,
-)
+from kvorum_server.replica.admission.checks import admit
+from kvorum_server.replica.admission.space import FREEING_COMMANDS, QUEUE_PREFIX
+from kvorum_server.replica.batching import Admitted, Batcher
+from kvorum_server.replica.rejections import busy_result, error_result
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.transaction_setup import OTHER, decide, identity, prepare, puts
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, alone, delete, encoded, put

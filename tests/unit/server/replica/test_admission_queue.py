@@ -14,7 +14,7 @@ from kvorum_server.events import (
     Ticked,
     TransferRequested,
 )
-from kvorum_server.replica.admission_queue import APPLY_WAIT_SECONDS, ENTRIES_MAX, WorkLimit
+from kvorum_server.replica.admission.work_limit import APPLY_WAIT_SECONDS, ENTRIES_MAX, WorkLimit
 from kvorum_server.replica.requests import OVERDUE_MS
 from kvorum_server.state_machine import commands_in
 from kvorum_server.types import EntryKind, Envelope, HeartbeatResponse
@@ -57,7 +57,7 @@ def test_bulk_load_enters_the_log_in_parts_and_in_order(per_batch):
         ids += machine.propose(*map(txn, range(first, first + per_batch)))
     machine.turn()
     assert len(unapplied(machine.replica)) <= ENTRY // 20
-    assert machine.replica.requests.pending_commands == 70
+    assert machine.replica.admission.pending_commands == 70
     machine.settle()
     revisions = [machine.answers[request].txn.revision for request in ids]
     assert revisions == list(range(revisions[0], revisions[0] + 70))
@@ -113,7 +113,7 @@ def test_waiting_commands_of_a_closed_connection_are_dropped():
     machine.settle()
     assert machine.value(b"4/0") == b""
     assert machine.value(b"5/0") is None
-    assert machine.replica.requests.pending_commands == 0
+    assert machine.replica.admission.pending_commands == 0
 
 
 def test_waiting_commands_are_redirected_when_the_leadership_is_lost():

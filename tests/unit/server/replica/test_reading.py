@@ -95,14 +95,14 @@ def test_long_scan_takes_many_turns_without_blocking_reads() -> None:
         turns += 1
     assert machine.answers[scan].range.count == 20
     assert turns > 5
-    assert machine.replica.requests.reads.waiting == 0
+    assert machine.replica.reads.waiting == 0
 
 
 def test_many_scans_take_turns() -> None:
     machine = filled(20)
     scans = machine.ask(*map(count_all, range(SLICES_PER_TURN + 1)))
     while machine.turn().again:
-        assert machine.replica.requests.reads.waiting > 0
+        assert machine.replica.reads.waiting > 0
     assert [machine.answers[scan].range.count for scan in scans] == [20] * len(scans)
 
 
@@ -117,7 +117,7 @@ def test_queries_of_disconnected_client_are_dropped() -> None:
         Disconnected(CLIENT),
     )
     while machine.turn().again:
-        assert machine.replica.requests.reads.waiting == 1
+        assert machine.replica.reads.waiting == 1
     assert machine.answers[kept].range.count == 20
     assert not {98, 99} & set(machine.answers)
 
@@ -172,7 +172,7 @@ def test_gets_per_turn_are_limited_and_served_round_robin() -> None:
     assert [request in machine.answers for request in flood[:4]] == [True, True, True, False]
     assert one in machine.answers
     while machine.turn().again:
-        assert machine.replica.requests.reads.waiting > 0
+        assert machine.replica.reads.waiting > 0
     assert set(flood) <= set(machine.answers)
 
 
@@ -189,7 +189,7 @@ def test_reply_bytes_per_turn_are_limited() -> None:
 def test_open_scans_per_connection_are_limited() -> None:
     machine = filled(20)
     machine.ask(*map(count_all, range(SCANS_OPEN_MAX * 3)))
-    readers = machine.replica.requests.reads
+    readers = machine.replica.reads
     most = 0
     while machine.turn().again:
         most = max(most, *readers._open.values())
@@ -209,7 +209,7 @@ def test_abandoned_scans_stop_and_others_finish(is_paused):
     while machine.turn().again:
         pass
     assert machine.answers[kept].range.count == 20
-    reads = machine.replica.requests.reads
+    reads = machine.replica.reads
     assert (reads.waiting, reads._open) == (0, {})
 
 
@@ -223,7 +223,7 @@ def test_queries_of_paused_client_are_not_run() -> None:
     assert not set(waiting) & set(machine.answers)
     machine.turn(BackpressureOff(CLIENT))
     while machine.turn().again:
-        assert machine.replica.requests.reads.waiting > 0
+        assert machine.replica.reads.waiting > 0
     assert set(waiting) <= set(machine.answers)
 
 
@@ -233,7 +233,7 @@ def test_disconnect_of_paused_client_drops_its_queries() -> None:
     machine.turn(BackpressureOn(CLIENT))
     machine.ask(get(b"key 00"))
     machine.turn(Disconnected(CLIENT))
-    assert machine.replica.requests.reads.waiting == 0
+    assert machine.replica.reads.waiting == 0
     assert not machine.turn().again
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import Received, Ticked
 from kvorum_server.replica.reads import LOCKED_MS_MAX
-from kvorum_server.replica.requests import THIS_NODE, Requests
+from kvorum_server.replica.requests import THIS_NODE
 from kvorum_server.types import Envelope, GroupAnswer, GroupCall
 from tests.unit.server.multigroup.manager_setup import (
     CONFIG,
@@ -22,10 +22,6 @@ PEER = 99
 TRANSACTION = wire.TransactionId(number=b"t" * 16, primary=GROUP + 1, not_after=1 << 40)
 
 
-def requests(machine: Machine) -> Requests:
-    return machine.replica.requests
-
-
 def compact() -> wire.Submission:
     return wire.Submission(compact=wire.Compact(revision=1))
 
@@ -34,12 +30,12 @@ def test_internal_commands_are_limited_and_get_no_reply() -> None:
     machine = alone()
     before = machine.replica.applied[0]
     for _ in range(5):
-        requests(machine).submit_own(compact())
+        machine.replica.upkeep.submit(compact())
     effects = machine.turn(Ticked(machine.free_bytes))
     machine.settle()
     assert machine.replica.applied[0] == before + 1
     assert all(reply.connection != THIS_NODE for reply in effects.replies)
-    requests(machine).submit_own(compact())
+    machine.replica.upkeep.submit(compact())
     machine.settle()
     machine.turn(Ticked(machine.free_bytes))
     machine.settle()
@@ -49,7 +45,7 @@ def test_internal_commands_are_limited_and_get_no_reply() -> None:
 def test_internal_commands_proceed_while_clients_write() -> None:
     machine = alone()
     machine.propose(put(b"a"))
-    requests(machine).submit_own(compact())
+    machine.replica.upkeep.submit(compact())
     machine.turn(Ticked(machine.free_bytes))
     assert machine.replica.consensus.last[0] == machine.replica.applied[0] + 2
 
@@ -63,10 +59,10 @@ def test_follow_ups_are_batched_under_the_raised_limits() -> None:
     machine.tick(2)
     before = machine.replica.applied[0]
     # Under the old limit, each revocation would need a sweep, and so an entry of its own.
-    requests(machine).set_limits(replace(CONFIG, range_keys_max=2))
+    machine.replica.set_limits(replace(CONFIG, range_keys_max=2))
     for lease in (1, 2):
         revoke = wire.Submission(lease_revoke={"lease": lease})
-        requests(machine).queue_follow_up(b"%d" % lease, revoke, 2, is_urgent=True)
+        machine.replica.upkeep.queue_follow_up(b"%d" % lease, revoke, 2, is_urgent=True)
     machine.ask(get(b"a"))  # a tick would restore the limits of the catalog
     machine.settle()
     assert machine.replica.applied[0] == before + 1
@@ -86,7 +82,7 @@ def test_deposed_leader_fails_pending_requests() -> None:
     assert first.error(command).code == wire.UNCERTAIN
     assert first.error(query).code == wire.NOT_LEADER
     assert first.error(query).leader == "n2:7400"
-    requests(first).check_invariants(is_leader=first.is_leader(GROUP))
+    first.replica.requests.check_invariants(is_leader=first.is_leader(GROUP))
 
 
 def test_optimistic_read_is_served_by_leader_without_round() -> None:
@@ -182,11 +178,11 @@ def test_query_blocked_by_dead_client_returns_locked() -> None:
     machine = with_lock(alone())
     (request,) = machine.ask(get(b"a"))
     (gone,) = machine.ask(get(b"a"), connection=8)
-    requests(machine).forget(8)
+    machine.replica.reads.forget(8)
     machine.tick(LOCKED_MS_MAX // machine.config.tick_ms + 2)
     assert machine.error(request).code == wire.LOCKED
     assert gone not in machine.answers
-    assert requests(machine).reads.waiting == 0
+    assert machine.replica.reads.waiting == 0
 
 
 def test_deposed_leader_drops_pending_finish() -> None:
@@ -194,9 +190,9 @@ def test_deposed_leader_drops_pending_finish() -> None:
     first, second, _ = cluster.machines
     cluster.cut_off = {11}
     send_finish(first, second.identity)
-    assert requests(first).pending_commands == 1
+    assert first.replica.admission.pending_commands == 1
     cluster.elect(second)
     cluster.cut_off = set()
     cluster.tick(4)
     assert not first.is_leader()
-    assert requests(first).pending_commands == 0
+    assert first.replica.admission.pending_commands == 0

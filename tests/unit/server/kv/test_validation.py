@@ -1,4 +1,4 @@
-"""Admission of key-value commands, and the error codes of rejections."""
+"""Validator of key-value commands, and the error codes of rejections."""
 
 import pytest
 
@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
-from kvorum_server.kv.commands.admission import Admission
+from kvorum_server.kv.commands.validation import Validator
 
 CONFIG = Config(
     key_bytes_max=8,
@@ -44,7 +44,7 @@ INVALID, LIMIT, MALFORMED = (
 
 
 def code(submission: Submission) -> "ErrorCode | None":
-    error = Admission(CONFIG).admit(submission)
+    error = Validator(CONFIG).check(submission)
     assert error is None or error.message, "every rejection has a message"
     return None if error is None else error.code
 
@@ -152,9 +152,9 @@ def test_nested_txn_may_use_what_the_longest_list_of_its_parent_leaves() -> None
 def test_operations_of_all_nested_txns_are_limited_in_total() -> None:
     read = Operation(range=Range(key=b"a"))
     siblings = [Operation(txn=Txn(success=[read] * 63))] * 16
-    admission = Admission(Config())
-    assert admission.admit(txn(*siblings)) is None
-    assert admission.admit(txn(*siblings, read)).message == (
+    validator = Validator(Config())
+    assert validator.check(txn(*siblings)) is None
+    assert validator.check(txn(*siblings, read)).message == (
         "the request is too large: it has 1025 operations and compares in all nested txns, but the "
         "server's configuration allows at most 8 times transaction_operations_max (1024)"
     )
@@ -207,7 +207,7 @@ def test_sequential_put_conflicts_with_any_key_it_may_write(
     other: Operation, expected: "ErrorCode | None"
 ) -> None:
     config = Config()
-    error = Admission(config).admit(txn(SEQUENTIAL, other))
+    error = Validator(config).check(txn(SEQUENTIAL, other))
     assert (None if error is None else error.code) == expected
 
 
@@ -238,22 +238,22 @@ UPPER_HALF = TokenRange.of_partition(1, 2)
     ],
 )
 def test_key_of_other_partition_is_rejected(submission: Submission) -> None:
-    assert Admission(Config()).admit(submission) is None, "a single partition accepts any key"
-    error = Admission(Config(), UPPER_HALF).admit(submission)
+    assert Validator(Config()).check(submission) is None, "a single partition accepts any key"
+    error = Validator(Config(), UPPER_HALF).check(submission)
     assert error is not None
     assert error.code == ErrorCode.WRONG_GROUP
 
 
 def test_partition_accepts_own_keys_and_global_ranges() -> None:
-    admission = Admission(Config(), UPPER_HALF)
-    assert admission.admit(txn(put(OWN), Operation(range=Range(range_end=b"\x00")))) is None
-    assert admission.admit(Submission(delete_range=DeleteRange(range_end=b"\x00"))) is None
+    validator = Validator(Config(), UPPER_HALF)
+    assert validator.check(txn(put(OWN), Operation(range=Range(range_end=b"\x00")))) is None
+    assert validator.check(Submission(delete_range=DeleteRange(range_end=b"\x00"))) is None
 
 
 def test_a_sequential_put_needs_a_tag_when_there_are_several_partitions() -> None:
-    admission = Admission(Config(), UPPER_HALF)
+    validator = Validator(Config(), UPPER_HALF)
     tagged, untagged = Put(key=b"{greeting}", sequential=True), Put(key=OWN, sequential=True)
-    assert admission.admit(Submission(put=tagged)) is None
-    error = admission.admit(Submission(put=untagged))
+    assert validator.check(Submission(put=tagged)) is None
+    error = validator.check(Submission(put=untagged))
     assert error is not None
     assert "{tag}" in error.message

@@ -1,4 +1,4 @@
-"""Decides which commands may run on a full disk or over the storage quota.
+"""Limits the rate of deletes on a full disk.
 
 A delete needs space before it frees any, because it adds rows to the history. Such a row normally
 points to the event that wrote the value. If that event is compacted, the row holds a copy of the
@@ -9,7 +9,7 @@ are normally deleted before the engine flushes them to the disk.
 This module never affects how a command in the log is applied.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 
 from kvorum_proto.command_pb2 import (
@@ -19,39 +19,11 @@ from kvorum_proto.command_pb2 import (
     Error,
     Operation,
     Submission,
-    Txn,
 )
 from kvorum_proto.wire.rules import TOO_FULL_FOR_RANGE
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.mvcc import Versions
-
-QUEUE_PREFIX = b"\x00queue\x00"
-"""The prefix of the keys of the client library's work queues."""
-MOVED_BYTES_MAX = 1024
-"""The largest value that ``_is_move`` accepts. It is enough for a job's last error message."""
-
-FREEING_COMMANDS = frozenset(
-    {
-        "delete",
-        "delete_range",
-        "compact",
-        "session_open",
-        "session_close",
-        "lease_revoke",
-        "lease_keep_alive",
-        "recover",
-        "pre_commit",
-        "confirm",
-        "drop",
-        "finish",
-        "settle",
-        "forget",
-    }
-)
-"""The commands that are accepted on a full disk: they free space, renew leases, end transactions,
-or manage the sessions that a client needs to delete keys.
-"""
 
 STEP_BYTES_MIN = MIB
 """A step may add an eighth of the replica's spare disk space to the history, but at least this."""
@@ -65,83 +37,6 @@ PAUSED = Error(
 )
 
 TOO_LARGE = Error(code=RANGE_TOO_LARGE, message=f"{TOO_FULL_FOR_RANGE}; delete the range in parts")
-
-
-def needs_space(submission: Submission, is_quota_only: bool) -> bool:
-    """Return whether `submission` must be rejected while space is short.
-
-    If only the quota is exceeded, the disk still has space for the writes that drain a queue.
-    """
-    command = submission.WhichOneof("command")
-    if command in ("prepare", "decide"):
-        # Aborts and the locks of a backup have no writes.
-        return bool(list(_growing(getattr(submission, command).part.writes)))
-    if command != "txn":
-        return command not in FREEING_COMMANDS
-    for branch in _alternatives(submission.txn):
-        growing = list(_growing(branch))
-        if not growing:
-            continue
-        drains_queue = is_quota_only and (_is_claim(growing) or _is_move(branch, growing))
-        if not drains_queue:
-            return True
-    return False
-
-
-def _alternatives(txn: Txn) -> Iterator[Iterable[Operation]]:
-    """Yield the branches of an if-elif-else chain of txns, of which only one runs."""
-    yield txn.success
-    if len(txn.failure) == 1 and txn.failure[0].HasField("txn"):
-        yield from _alternatives(txn.failure[0].txn)
-    else:
-        yield txn.failure
-
-
-def _growing(operations: Iterable[Operation]) -> Iterator[Operation]:
-    """Yield the operations that may add data, also from both branches of nested txns."""
-    for operation in operations:
-        kind = operation.WhichOneof("operation")
-        if kind == "txn":
-            yield from _growing((*operation.txn.success, *operation.txn.failure))
-        elif kind != "range" and kind not in FREEING_COMMANDS:
-            yield operation
-
-
-def _is_claim(growing: list[Operation]) -> bool:
-    """Return whether `growing` looks like a consumer's claim of a job: an empty leased key in a
-    queue, and at most one lease and one counter.
-    """
-    by_kind = {operation.WhichOneof("operation"): operation for operation in growing}
-    if len(by_kind) < len(growing) or "put" not in by_kind:
-        return False
-    put = by_kind["put"].put
-    counter = by_kind.get("increment")
-    return (
-        put.lease != 0
-        and not (put.value or put.ignore_value)
-        and put.key.startswith(QUEUE_PREFIX)
-        and (counter is None or counter.increment.key.startswith(QUEUE_PREFIX))
-    )
-
-
-def _is_move(branch: Iterable[Operation], growing: list[Operation]) -> bool:
-    """Return whether `branch` only changes the state of jobs, for example from delayed to waiting.
-
-    Such a branch replaces each key that it deletes with at most two small ones.
-    """
-    deleted_keys = sum(operation.delete.key.startswith(QUEUE_PREFIX) for operation in branch)
-    puts_left = 2 * deleted_keys
-    for operation in growing:
-        put = operation.put
-        increment = operation.increment
-        # A consumer that returns a job unprocessed decrements the job's count of deliveries.
-        if increment.key.startswith(QUEUE_PREFIX) and increment.by < 0:
-            continue
-        is_small = len(put.value) <= MOVED_BYTES_MAX and not (put.sequential or put.ignore_value)
-        if not (puts_left and is_small and put.key.startswith(QUEUE_PREFIX)):
-            return False
-        puts_left -= 1
-    return True
 
 
 def atomic_ranges(command: Submission | Operation) -> Iterator[DeleteRange]:
@@ -201,8 +96,8 @@ class DeletePacing:
         if not self._step_bytes:
             return None
         deletes = submission.WhichOneof("command") in DELETING_COMMANDS
-        # The writes of a `decide` command can only be deletes, because `needs_space` rejects other
-        # writes.
+        # The writes of a `decide` command can only be deletes, because admission rejects other
+        # writes on a full disk.
         may_delete = deletes or bool(submission.decide.part.writes)
         if self.is_paused and may_delete:
             return PAUSED

@@ -61,7 +61,7 @@ many as fit in the client library's largest request (2 MiB).
 RELATIONS = frozenset(Compare.Relation.values())
 
 
-class Admission:
+class Validator:
     """Validates the commands for one partition.
 
     Keys that start with a zero byte are reserved for the system, and cannot be written. The
@@ -74,10 +74,10 @@ class Admission:
     `tokens` is the range of key hashes that this partition owns. A key that hashes to another
     partition is rejected. A key range may span partitions; each partition handles its own keys.
 
-    >>> admission = Admission(Config())
-    >>> admission.admit(Submission(put=Put(key=b"greeting", value=b"hello"))) is None
+    >>> validator = Validator(Config())
+    >>> validator.check(Submission(put=Put(key=b"greeting", value=b"hello"))) is None
     True
-    >>> admission.admit(Submission(put=Put(value=b"hello"))).message
+    >>> validator.check(Submission(put=Put(value=b"hello"))).message
     'the key is empty'
     """
 
@@ -115,7 +115,7 @@ class Admission:
             "adopt_limits": _reject_internal,
         }
 
-    def admit(self, submission: Submission) -> Error | None:
+    def check(self, submission: Submission) -> Error | None:
         """Return the error that keeps `submission` out of the log, or None if it is valid."""
         arm = submission.WhichOneof("command")
         check = self._checks.get(arm) if arm is not None else None
