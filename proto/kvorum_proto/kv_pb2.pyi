@@ -40,15 +40,25 @@ class Inquiry(_message.Message):
     queries: _containers.RepeatedCompositeFieldContainer[_command_pb2.Query]
     def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., queries: _Optional[_Iterable[_Union[_command_pb2.Query, _Mapping]]] = ...) -> None: ...
 
+class Withdrawal(_message.Message):
+    __slots__ = ("group", "ids")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    IDS_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class ClientFrame(_message.Message):
-    __slots__ = ("hello", "proposals", "inquiries")
+    __slots__ = ("hello", "proposals", "inquiries", "withdrawals")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     PROPOSALS_FIELD_NUMBER: _ClassVar[int]
     INQUIRIES_FIELD_NUMBER: _ClassVar[int]
+    WITHDRAWALS_FIELD_NUMBER: _ClassVar[int]
     hello: ClientHello
     proposals: _containers.RepeatedCompositeFieldContainer[Proposal]
     inquiries: _containers.RepeatedCompositeFieldContainer[Inquiry]
-    def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ...) -> None: ...
+    withdrawals: _containers.RepeatedCompositeFieldContainer[Withdrawal]
+    def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ..., withdrawals: _Optional[_Iterable[_Union[Withdrawal, _Mapping]]] = ...) -> None: ...
 
 class ServerHello(_message.Message):
     __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level", "request_bytes_max")

@@ -177,6 +177,7 @@ class CommandCall(Call):
     __slots__ = (
         "batch",
         "encoded",
+        "is_withdrawn",
         "repeatable",
         "sequence",
         "session",
@@ -202,6 +203,8 @@ class CommandCall(Call):
         self.repeatable = False
         self.uncertain = False
         """Whether an attempt that is no longer in flight may have been applied."""
+        self.is_withdrawn = False
+        """Whether the caller has given up, so that the write must not be sent again."""
         self.urgent = False
         self.waits_for_space = decoder.waits_for_space
 

@@ -11,6 +11,7 @@ Invariants:
 
 * A pending request is in a route, waits for a retry, or awaits a response on a connection.
 * A write that may have been applied is always resent with the same session id and sequence number.
+* A write whose caller has given up is withdrawn before any later request is sent.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -26,7 +27,7 @@ from kvorum._core.call import (
     too_large,
 )
 from kvorum._core.directory import PROBE_SECONDS, Directory
-from kvorum._core.frames import PING, PING_GROUP, Packer, next_frame
+from kvorum._core.frames import PING, PING_GROUP, Packer, next_frame, withdrawal_frames
 from kvorum._core.link import SILENCE_SECONDS, Link, LinkState
 from kvorum._core.log import SILENT, Log
 from kvorum._core.pending import PendingCalls
@@ -207,6 +208,7 @@ class Dispatcher:
         the known nodes and leaders, and the sessions."""
         for call in list(self.pending.calls):
             self.give_up(call)
+        self.pending.withdrawn.clear()  # a node drops the waiting writes of a closed connection
         self._retries = RetryQueue(self._jitter)
         self._to_open = []
         self._to_ping = []
@@ -419,6 +421,9 @@ class Dispatcher:
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
         """Yield the serialized messages to send now. Requests for the same node are combined."""
+        if self.pending.withdrawn:
+            withdrawn, self.pending.withdrawn = self.pending.withdrawn, []
+            yield from withdrawal_frames(withdrawn)
         packer = Packer()
         for route in filter(Route.has_work, self._routes.values()):
             for link in self._links_for(route, now):
@@ -508,6 +513,10 @@ class Dispatcher:
         route = call.route
         if route.target is link:
             route.probe_sent_at = 0.0
+        if isinstance(call, CommandCall) and call.is_withdrawn and error.code == wire.BUSY:
+            # This confirms the withdrawal. A node's gateway counts the call as in flight until now.
+            self.pending.fail(call, from_wire(error))
+            return False
         if _may_release_sequence(call, error):
             # Otherwise the delayed writes would fill the session's window (see `session.py`).
             call.start_over(error)

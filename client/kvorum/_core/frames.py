@@ -13,13 +13,13 @@ writes.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from kvorum._core.call import CommandCall, Request
 from kvorum._core.link import Link
 from kvorum._core.route import Route
 from kvorum_proto.command_pb2 import Query
-from kvorum_proto.kv_pb2 import ClientFrame, Inquiry
+from kvorum_proto.kv_pb2 import ClientFrame, Inquiry, Withdrawal
 
 FRAME_BYTES_MAX = 1 << 20
 FRAME_REQUESTS_MAX = 1024
@@ -62,6 +62,19 @@ def next_frame(
     return frame.SerializeToString()
 
 
+def withdrawal_frames(calls: list[CommandCall]) -> Iterator[tuple[Link, bytes]]:
+    """Yield frames that withdraw `calls` on each link on which they still await a response."""
+    withdrawn = set(calls)
+    for link in dict.fromkeys(link for call in calls for link in call.carriers):
+        ids_by_group: dict[int, list[int]] = {}
+        for number, call in link.in_flight.items():
+            if call in withdrawn:
+                ids_by_group.setdefault(call.route.group, []).append(number)
+        for group, ids in ids_by_group.items():
+            frame = ClientFrame(withdrawals=[Withdrawal(group=group, ids=ids)])
+            yield link, frame.SerializeToString()
+
+
 class Packer:
     """Joins the frames for each node. Concatenated protobuf messages parse as one message."""
 
@@ -99,7 +112,7 @@ def _take_commands(
     size = 0
     while waiting and len(ids) < allowance:
         call = waiting[0]
-        if call.promise.done() or link in call.carriers:
+        if call.promise.done() or call.is_withdrawn or link in call.carriers:
             waiting.popleft().queued = False
             continue
         if not call.encoded:

@@ -15,10 +15,12 @@ class PendingCalls:
     discard it later.
     """
 
-    __slots__ = ("calls",)
+    __slots__ = ("calls", "withdrawn")
 
     def __init__(self) -> None:
         self.calls: dict[Request, None] = {}
+        self.withdrawn: list[CommandCall] = []
+        """The writes whose withdrawal is not sent yet."""
 
     def check_capacity(self, calls: int = 1) -> None:
         """Raise `Busy` if `calls` more would exceed the limit. Checking before a request is built
@@ -35,11 +37,19 @@ class PendingCalls:
 
     def give_up(self, call: Request) -> None:
         """Stop tracking `call`, because the application no longer waits for its result. A write
-        that was sent may still be applied.
+        that was sent is withdrawn, but may still be applied.
         """
         self.calls.pop(call, None)
-        if isinstance(call, CommandCall) and call.session is not None:
-            call.session.finish(call.sequence)
+        if isinstance(call, CommandCall):
+            self.withdraw(call)
+            if call.session is not None:
+                call.session.finish(call.sequence)
+
+    def withdraw(self, call: CommandCall) -> None:
+        """Stop sending `call`, and request that its nodes drop it if it waits for admission."""
+        if call.carriers and not call.is_withdrawn:
+            self.withdrawn.append(call)
+        call.is_withdrawn = True
 
     def succeed(self, call: Request, value: object) -> None:
         self.give_up(call)

@@ -1,7 +1,8 @@
 """Send requests to the cluster and wait for the responses. The client's methods build on this.
 
-Cancelling a task stops the retries of its request. The cluster may have stored the result of a
-cancelled write. A later write of the session acknowledges the result, which is then discarded.
+Cancelling a task stops the retries of its request, and withdraws a write that still waits for
+admission. The cluster may have stored the result of a cancelled write. A later write of the session
+acknowledges the result, which is then discarded.
 """
 
 import asyncio
@@ -291,6 +292,11 @@ class Caller:
         self.connections.background_calls.discard(future)
         ignore_error(future)
 
+    def give_up(self, call: Request) -> None:
+        """Stop retrying `call`, and withdraw it if it is a write."""
+        self.dispatcher.give_up(call)
+        self.connections.send_withdrawals()
+
     async def finish(self, pending: Pending[T]) -> T:
         """Wait for one request and return its result. If the waiting task is cancelled, stop
         retrying the request.
@@ -299,7 +305,7 @@ class Caller:
         try:
             return await future
         except asyncio.CancelledError:
-            self.dispatcher.give_up(call)
+            self.give_up(call)
             raise
 
     async def outcomes(self, calls: Sequence[Pending[T]]) -> list[T | BaseException]:
@@ -310,7 +316,7 @@ class Caller:
         finally:
             for call, future in calls:
                 if future.cancel():
-                    self.dispatcher.give_up(call)
+                    self.give_up(call)
         return [future.exception() or future.result() for _, future in calls]
 
     async def finish_all(
@@ -332,7 +338,7 @@ class Caller:
         if is_partial and type(error) in INTERRUPTIONS:
             raise partly_applied(
                 f"the {call.request} request was split into several commands and only some of them "
-                "were applied, so check which keys have changed before you retry",
+                "were confirmed; repeat the request if applying it twice is harmless",
                 error,
             ) from error
         raise error

@@ -138,6 +138,10 @@ class Connections:
             self._lookups = Lookups(directory, self._environment.look_up, self._flush_soon)
         return self._lookups
 
+    def send_withdrawals(self) -> None:
+        if self._pump is not None and self._dispatcher.pending.withdrawn:
+            self._pump.flush_if_running()
+
     def _flush_soon(self) -> None:
         for pump in (self._pump, self._watch_pump):
             if pump is not None:

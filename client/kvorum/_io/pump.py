@@ -202,6 +202,13 @@ class Pump(Generic[Frame]):
             self._flush_due_at = self.loop.time()
             self.loop.call_soon(self._flush, context=self._context)
 
+    def flush_if_running(self) -> None:
+        """Call `flush_soon`, unless the caller is outside the event loop, such as a coroutine that
+        the garbage collector finalizes.
+        """
+        if get_ident() == self._thread and self.loop.is_running():
+            self.flush_soon()
+
     def give_head_start(self) -> None:
         """Send the queued requests now (see `HEAD_START_CALLS`). Further calls in the same event
         loop iteration do nothing, so that later requests are still sent in large batches.

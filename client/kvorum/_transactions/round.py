@@ -35,7 +35,7 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
     finally:
         for group, (call, future) in calls.items():
             if future.cancel():  # it was still pending
-                caller.dispatcher.give_up(call)
+                caller.give_up(call)
             else:
                 failure = future.exception()
                 assert failure is None or isinstance(failure, KvorumError), (

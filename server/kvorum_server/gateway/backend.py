@@ -28,7 +28,6 @@ from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.gateway.requests import DEFAULT_SECONDS
 from kvorum_server.gateway.sdk import (
-    Caller,
     CommandCall,
     Decoder,
     QueryCall,
@@ -92,9 +91,9 @@ class ClusterRequest(Pending):
     from the client library or from ``LocalRequests``.
     """
 
-    def __init__(self, caller: Caller, deadline_max: float) -> None:
+    def __init__(self, client: NodeClient, deadline_max: float) -> None:
         super().__init__()
-        self._caller = caller
+        self._client = client
         self.deadline_max = deadline_max
         """How far ``_extend_deadline`` may move the call's deadline."""
         self.call: Request | None = None
@@ -123,7 +122,7 @@ class ClusterRequest(Pending):
         return result
 
     def abandon(self) -> bool:
-        """Stop retrying, and return whether the request is finished.
+        """Withdraw a write, stop retrying, and return whether the request is finished.
 
         A local write, or a request that was sent over a stream, stays in flight for up to
         CANCELLED_SECONDS, so that cancelling calls is not a way around the limit on calls in
@@ -132,6 +131,8 @@ class ClusterRequest(Pending):
         call = self.call
         if call is None:
             return True
+        if isinstance(call, CommandCall):
+            self._client.local.withdraw(call)
         # A local read need not stay in flight, because the replica's own limit counts it.
         is_local_write = self.is_local and isinstance(call, CommandCall)
         was_sent_to_node = bool(call.carriers)
@@ -139,7 +140,7 @@ class ClusterRequest(Pending):
             now = asyncio.get_running_loop().time()
             call.deadline = self.deadline_max = min(call.deadline, now + CANCELLED_SECONDS)
             return False
-        self._caller.dispatcher.give_up(call)
+        self._client.caller.give_up(call)
         self.call = None
         self.is_done = True
         return True
@@ -172,7 +173,11 @@ class Shared:
     def extend_waiting_writes(self, now: float) -> None:
         """Give more time to the writes that wait for admission by a leader that serves others."""
         for client in self.clients.values():
-            # A write that waits at the local replica is passed to the library after a second.
+            for call in client.local.pending.values():
+                written_at = client.local.written_at.get(call.route.group)
+                is_served = written_at is not None and now - written_at <= WAIT_SECONDS_MAX
+                if is_served and isinstance(call, CommandCall):
+                    _extend_deadline(call, now)
             for call in client.caller.dispatcher.pending.calls:
                 is_served = now - call.route.responded_at <= WAIT_SECONDS_MAX
                 only_waits = call.rejection is None or call.rejection.code == wire.BUSY
@@ -267,7 +272,7 @@ class Backend:
         if self.origin:
             query.origin = self.origin
         route = client.caller.dispatcher.route(group, any_replica=query.consistency == STALE)
-        request = ClusterRequest(client.caller, now + timeout_max)
+        request = ClusterRequest(client, now + timeout_max)
         decoder = WHOLE_RESULT[query.WhichOneof("query")]
         request.call = call = QueryCall(route, query, decoder, request, now + timeout, timeout)
         request.is_local = client.local.query(call, now)
@@ -292,7 +297,7 @@ class Backend:
             command.origin = self.origin
         route = client.caller.dispatcher.route(group)
         arm = command.WhichOneof("command")
-        request = ClusterRequest(client.caller, now + timeout_max)
+        request = ClusterRequest(client, now + timeout_max)
         call = CommandCall(route, batch, WHOLE_RESULT[arm], request, now + timeout, timeout)
         if is_idempotent:
             call.urgent = arm == "lease_keep_alive"

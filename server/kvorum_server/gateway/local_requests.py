@@ -1,8 +1,11 @@
 """Passes a user's requests to this node's replicas, if they can serve them.
 
-If a replica rejects a request or responds too slowly, the client library sends it again, possibly
-to another node. A retried write keeps its session and sequence number, so it is applied only once.
-A denied permission and a scan that runs past its deadline are not retried.
+If a replica rejects a request or responds too slowly to a read, the client library sends it again,
+possibly to another node. A retried write keeps its session and sequence number, so it is applied
+only once. A denied permission and a scan that runs past its deadline are not retried.
+
+A write stays at the local leader until its reply or its deadline, because another copy would only
+reach the same log. A leader that has lost its quorum steps down, and then replies to all writes.
 """
 
 import asyncio
@@ -22,6 +25,7 @@ from kvorum_server.gateway.sdk import (
     CommandCall,
     QueryCall,
     Request,
+    failure_at_deadline,
     from_wire,
     too_large,
 )
@@ -34,9 +38,11 @@ STALE: Final = Query.STALE
 
 SWEEP_SECONDS: Final = 0.25
 """How often to check for overdue requests. This is unrelated to the sweep of a large delete."""
+SWEEP_SECONDS_MIN: Final = 0.05
+"""The shortest interval, which applies when the deadline of a write is near."""
 WAIT_SECONDS_MAX: Final = 1.0
-"""How long a request waits for this node's replica before the library retries it. The replica may
-be a leader that does not know yet that it was deposed.
+"""How long a read waits for this node's replica before the library retries it. The replica may lag,
+or be a leader that does not know yet that it was deposed.
 """
 
 
@@ -77,6 +83,10 @@ class LocalRequests:
         self.pending: dict[int, Request] = {}
         self._scanning_at: dict[int, float] = {}
         """The time at which each replica last reported that a long scan is still running."""
+        self.written_at: dict[int, float] = {}
+        """The time at which each replica last completed a write of this user."""
+        self._withdrawn: set[CommandCall] = set()
+        """The writes that the next flush withdraws."""
         self._last_id = 0
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
@@ -128,6 +138,14 @@ class LocalRequests:
             self._flush()
         return True
 
+    def withdraw(self, call: CommandCall) -> None:
+        """Withdraw the write `call` from the local replica or from the node that it was sent to."""
+        self._caller.dispatcher.pending.withdraw(call)
+        self._caller.connections.send_withdrawals()
+        if not self._withdrawn:
+            self._loop.call_soon(self._flush)
+        self._withdrawn.add(call)
+
     def _batch(self, group: int, is_urgent: bool) -> LocalBatch:
         batch = self._batches.get((group, is_urgent))
         if batch is None:
@@ -157,12 +175,16 @@ class LocalRequests:
                 queried = Queried(self._stream, group, ids, tuple(batch.queries), user)
                 if not self._requests.query(queried, batch.query_bytes):
                     self._reject(batch.query_ids, Error(code=BUSY))
+        if self._withdrawn:
+            withdrawn, self._withdrawn = self._withdrawn, set()
+            self._abandon([key for key, call in self.pending.items() if call in withdrawn])
         if self._timer is None and self.pending:
             self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep)
 
     def _receive(self, reply: Reply) -> None:
+        now = self._loop.time()
         if not reply.ids:  # an empty reply reports that a long scan is still running
-            self._scanning_at[reply.group] = self._loop.time()
+            self._scanning_at[reply.group] = now
         for index, request_id in enumerate(reply.ids):
             call: Any = self.pending.pop(request_id, None)
             if call is None:
@@ -171,8 +193,10 @@ class LocalRequests:
             if result[0] == ERROR_TAG:
                 self._forward(call, Result.FromString(result).error)
                 continue
-            if isinstance(call, CommandCall) and call.session is not None:
-                call.session.answered(call.sequence, call.sent_at)
+            if isinstance(call, CommandCall):
+                self.written_at[reply.group] = now
+                if call.session is not None:
+                    call.session.answered(call.sequence, call.sent_at)
             if not call.promise.done():
                 call.promise.set_result(call.decode(Result.FromString(result)))
 
@@ -182,7 +206,9 @@ class LocalRequests:
         if call.promise.done():
             pending.give_up(call)
             return
-        if error.code == PERMISSION_DENIED:  # another attempt would be audited again
+        is_withdrawn = isinstance(call, CommandCall) and call.is_withdrawn
+        # After a denied permission, another attempt would be audited again.
+        if is_withdrawn or error.code == PERMISSION_DENIED:
             pending.fail(call, from_wire(error))
             return
         is_uncertain = False
@@ -212,14 +238,28 @@ class LocalRequests:
         self._flush()
         now = self._loop.time()
         overdue = [key for key, call in self.pending.items() if self._is_overdue(call, now)]
-        self._stop_scans(overdue, now)
-        self._reject(overdue, Error(code=UNCERTAIN))
-        self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep) if self.pending else None
+        self._abandon(overdue)
+        for request_id in overdue:
+            # Failing a call resumes its caller immediately, which may close this object.
+            call = self.pending.pop(request_id, None)
+            if call is not None:
+                self._time_out(call, now)
+        self._timer = None
+        if self.pending:
+            self._timer = self._loop.call_later(self._time_to_next_sweep(now), self._sweep)
+
+    def _time_to_next_sweep(self, now: float) -> float:
+        seconds = SWEEP_SECONDS
+        for call in self.pending.values():
+            if isinstance(call, CommandCall):
+                seconds = min(seconds, call.deadline - now)
+        return max(seconds, SWEEP_SECONDS_MIN)
 
     def _is_overdue(self, call: Request, now: float) -> bool:
         if call.arm == "range" and call.promise.done():  # cancelled, so stop the replica's scan
             return True
-        if self._is_scanning(call, now):  # another node would have to start over
+        # Another node would have to start a scan over, and would pass a write back to this one.
+        if isinstance(call, CommandCall) or self._is_scanning(call, now):
             return bool(now >= call.deadline)
         # The library needs the request before the deadline, to report the timeout on time.
         return bool(now > min(call.sent_at + WAIT_SECONDS_MAX, call.deadline - SWEEP_SECONDS))
@@ -228,21 +268,25 @@ class LocalRequests:
         since = self._scanning_at.get(call.route.group)
         return call.arm == "range" and since is not None and now <= since + WAIT_SECONDS_MAX
 
-    def _stop_scans(self, overdue: list[int], now: float) -> None:
-        """Stop the replicas' work on the `overdue` range reads. Fail those that were still running,
-        because their deadline has passed.
-        """
+    def _abandon(self, ids: list[int]) -> None:
+        """Stop the scans among the pending requests `ids`, and withdraw the writes."""
         by_group: dict[int, list[int]] = {}
-        for request_id in overdue:
-            call = self.pending.get(request_id)
-            if call is None or call.arm != "range":
-                continue
-            by_group.setdefault(call.route.group, []).append(request_id)
-            if self._is_scanning(call, now):
-                reason = f"the range was not read within {call.timeout:.3g} s; use a longer timeout"
-                self._caller.dispatcher.pending.fail(call, DeadlineExceeded(reason))
-        for group, ids in by_group.items():
-            self._requests.abandon(Abandoned(self._stream, group, frozenset(ids)))
+        for request_id in ids:
+            by_group.setdefault(self.pending[request_id].route.group, []).append(request_id)
+        for group, group_ids in by_group.items():
+            self._requests.abandon(Abandoned(self._stream, group, frozenset(group_ids)))
+
+    def _time_out(self, call: Request, now: float) -> None:
+        """Fail the overdue `call` if its deadline has passed, or else pass it to the library."""
+        pending = self._caller.dispatcher.pending
+        if isinstance(call, CommandCall):
+            call.uncertain = True
+            pending.fail(call, failure_at_deadline(call, "this node leads the group", True))
+        elif self._is_scanning(call, now):
+            reason = f"the range was not read within {call.timeout:.3g} s; use a longer timeout"
+            pending.fail(call, DeadlineExceeded(reason))
+        else:
+            self._forward(call, Error(code=UNCERTAIN))
 
     def _reject(self, ids: list[int], error: Error) -> None:
         for request_id in ids:

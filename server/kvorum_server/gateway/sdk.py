@@ -10,7 +10,7 @@ from kvorum._cluster.backup import stream_backup
 from kvorum._cluster.members import _change as change_catalog
 from kvorum._cluster.problems import groups_without_quorum
 from kvorum._cluster.status import cluster_status, has_leaders
-from kvorum._core.call import CommandCall, QueryCall, Request, too_large
+from kvorum._core.call import CommandCall, QueryCall, Request, failure_at_deadline, too_large
 from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
 from kvorum._core.log import SILENT
 from kvorum._core.results import DONE, Decoder
@@ -90,6 +90,7 @@ __all__ = [
     "cluster_status",
     "complete_reads",
     "contenders_of",
+    "failure_at_deadline",
     "folded",
     "from_wire",
     "glob_of",

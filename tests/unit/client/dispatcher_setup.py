@@ -89,6 +89,8 @@ class Setup:
         self.catalog_index = 1
         self.links: dict[str, Link] = {}
         self.dialled: list[str] = []
+        self.withdrawn: list[tuple[str, int]] = []
+        """The address and the request id of each withdrawal that was sent."""
 
     def hello(self, cluster: bytes = b"c", address: str = "") -> ServerHello:
         """Return a node's hello. Nodes of earlier releases leave `address` empty."""
@@ -147,6 +149,9 @@ class Setup:
         requests = []
         for link, data in self.dispatcher.flush(self.now):
             frame = ClientFrame.FromString(data)
+            for withdrawal in frame.withdrawals:
+                assert not requests, "withdrawals precede new requests"
+                self.withdrawn += [(link.address, number) for number in withdrawal.ids]
             for proposal in frame.proposals:
                 batch = wire.CommandBatch.FromString(proposal.commands)
                 for number, submission in zip(proposal.ids, batch.submissions, strict=True):

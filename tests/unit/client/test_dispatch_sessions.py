@@ -42,6 +42,37 @@ def test_acknowledged_below_follows_oldest_pending_call() -> None:
     assert submission_of(fourth).acknowledged_below == 3
 
 
+def test_write_is_withdrawn_at_its_deadline_and_its_session_continues() -> None:
+    setup = Setup()
+    patient, impatient = setup.put("a"), setup.put("b", timeout=0.2)
+    first, second = setup.start()
+    setup.pass_time(0.3)
+    assert isinstance(error_of(impatient), UnknownOutcome)
+    assert setup.withdrawn == [(second.address, second.number)]
+    setup.answer(second, error_result(wire.BUSY))
+    setup.answer(first, done())
+    assert patient.error is None
+    setup.put("c")
+    (third,) = setup.flush()
+    assert (third.address, submission_of(third).acknowledged_below) == (first.address, 3)
+
+
+def test_cancelled_write_is_withdrawn_only_while_it_awaits_a_response() -> None:
+    setup = Setup()
+    for key in "ab":
+        setup.put(key)
+    answered, waiting = setup.start()
+    setup.put("unsent")
+    calls = [call for call in setup.dispatcher.pending.calls if call.arm == "put"]
+    setup.answer(answered, done())
+    for call in calls:
+        setup.dispatcher.give_up(call)
+    setup.put("next")
+    (request,) = setup.flush()
+    assert submission_of(request).put.key == b"next"
+    assert setup.withdrawn == [(waiting.address, waiting.number)]
+
+
 def test_window_limits_writes_in_flight() -> None:
     setup = Setup()
     for number in range(5000):

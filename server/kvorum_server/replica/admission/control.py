@@ -1,12 +1,12 @@
 """Takes the commands of one replica through the steps of admission."""
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
-from kvorum_proto.command_pb2 import Error, Result
+from kvorum_proto.command_pb2 import BUSY, Error, Result
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
-from kvorum_server.events import Proposed
+from kvorum_server.events import Abandoned, Proposed
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.admission.checks import admit
 from kvorum_server.replica.admission.pacing import only_renewals, paced
@@ -19,11 +19,14 @@ from kvorum_server.replica.rejections import (
     busy_result,
     check_load,
     check_replica,
+    error_result,
     not_leader_result,
     retry_after_ms,
 )
 from kvorum_server.replica.requests import NODES, Requests
 from kvorum_server.replica.timing import errors_in
+
+WITHDRAWN: Final = error_result(BUSY, "the command was withdrawn while it waited for admission")
 
 Authorize: TypeAlias = Callable[[Proposed, ReplicaBase], Authorizer | Error | None]
 """Returns the Authorizer of a client's commands, an Error that rejects all of them, or None if auth
@@ -158,6 +161,13 @@ class Admission:
             )
 
     # --- Leaving the queue without admission ---
+
+    def withdraw(self, event: Abandoned, outbox: Outbox) -> None:
+        """Reject the commands of `event` that are still waiting. Otherwise they could be applied
+        long after their caller has continued, and overwrite newer writes.
+        """
+        ids = self._queue.withdraw(event.connection, event.ids)
+        self._reject(event.connection, ids, WITHDRAWN, outbox)
 
     def forget(self, connection: int) -> None:
         """Drop the waiting commands of a closed connection."""

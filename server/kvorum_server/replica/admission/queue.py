@@ -19,42 +19,52 @@ SHARES_MAX: Final = 16
 
 
 class WaitingBatch:
-    """A client's batch of commands, which arrived at the moment `arrived_at`."""
+    """The remaining commands of a client's batch, which arrived at the moment `arrived_at`."""
 
     def __init__(self, proposed: Proposed, arrived_at: float) -> None:
-        self.proposed = proposed
+        self._proposed = proposed
         self.arrived_at = arrived_at
+        self.ids = proposed.ids
         self._submissions: list[Submission] | None = None
-        self._taken = 0
+        """The commands of ``ids``, once they are parsed. Empty if the batch is indivisible."""
 
-    @property
-    def ids(self) -> tuple[int, ...]:
-        """The request ids of the commands that are still waiting."""
-        return self.proposed.ids[self._taken :]
-
-    @property
-    def is_empty(self) -> bool:
-        return self._taken == len(self.proposed.ids)
+    def _parse(self) -> list[Submission]:
+        if self._submissions is None:
+            self._submissions = _divisible_commands(self._proposed)
+        return self._submissions
 
     def take(self, work: int, weigh: Callable[[Submission], int]) -> Proposed:
         """Remove and return the first commands that amount to `work`, or all of them."""
-        proposed = self.proposed
-        if self._submissions is None:
-            self._submissions = _divisible_commands(proposed)
-        submissions = self._submissions
-        start = end = self._taken
+        proposed = self._proposed
+        submissions = self._parse()
+        end = 0
         while end < len(submissions) and work > 0:
             work -= weigh(submissions[end])
             end += 1
-        if start == 0 and end == len(submissions):
-            self._taken = len(proposed.ids)
+        if not submissions or end == len(proposed.ids):
+            self.ids = ()
             return proposed
-        self._taken = end
-        commands = CommandBatch(submissions=submissions[start:end]).SerializeToString()
-        ids = proposed.ids[start:end]
+        commands = CommandBatch(submissions=submissions[:end]).SerializeToString()
+        ids = self.ids[:end]
+        self.ids = self.ids[end:]
+        self._submissions = submissions[end:]
         return Proposed(
             proposed.connection, proposed.group, ids, commands, False, proposed.identity
         )
+
+    def withdraw(self, ids: frozenset[int]) -> list[int]:
+        """Remove the commands whose request ids are in `ids`, and return their ids."""
+        withdrawn = [request for request in self.ids if request in ids]
+        if len(withdrawn) == len(self.ids):
+            self.ids = ()
+        elif withdrawn:
+            submissions = self._parse()
+            if not submissions:
+                return []  # a malformed batch is rejected as a whole, and so never applied
+            kept = [position for position, request in enumerate(self.ids) if request not in ids]
+            self.ids = tuple([self.ids[position] for position in kept])
+            self._submissions = [submissions[position] for position in kept]
+        return withdrawn
 
 
 def _divisible_commands(proposed: Proposed) -> list[Submission]:
@@ -96,11 +106,32 @@ class AdmissionQueue:
         batch = batches[0]
         proposed = batch.take(share, self._weigh)
         self.commands -= len(proposed.ids)
-        if batch.is_empty:
+        if not batch.ids:
             batches.popleft()
         if batches:
             self._by_connection[connection] = batches
         return proposed, batch.arrived_at
+
+    def withdraw(self, connection: int, ids: frozenset[int]) -> list[int]:
+        """Remove the waiting commands of `connection` that have one of `ids`, and return their ids.
+        The other commands keep their order, and the connection keeps its turn.
+        """
+        batches = self._by_connection.get(connection)
+        if batches is None:
+            return []
+        withdrawn: list[int] = []
+        kept: list[WaitingBatch] = []
+        # The oldest commands usually time out first, so the search ends early.
+        while batches and len(withdrawn) < len(ids):
+            batch = batches.popleft()
+            withdrawn += batch.withdraw(ids)
+            if batch.ids:
+                kept.append(batch)
+        batches.extendleft(reversed(kept))
+        if not batches:
+            del self._by_connection[connection]
+        self.commands -= len(withdrawn)
+        return withdrawn
 
     def remove(self, connection: int) -> list[int]:
         """Remove the commands of `connection`, and return their request ids."""

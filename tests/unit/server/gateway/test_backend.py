@@ -107,18 +107,24 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
         assert not reads.pending
 
 
-async def test_write_whose_local_result_is_lost_is_forwarded_and_applied_once(
+async def test_write_with_uncertain_local_outcome_is_forwarded_and_applied_once(
     tmp_path: Path,
 ) -> None:
+    """The test replaces the result, like a leader that is deposed before it applies the entry."""
     increment = api.IncrementRequest(key=b"n")
+    uncertain = wire.Result(error=wire.Error(code=wire.UNCERTAIN)).SerializeToString()
     async with serving(tmp_path) as store:
         assert (await store.call(increment, wire.IncrementResult)).value == 1  # opens the session
-        lost: list[Any] = []
-        store.node.core.sessions._subscribers[
-            store.node.gateway._clients.get(None, None).local._stream
-        ] = lost.append
+        local, replaced = store.node.gateway._clients.get(None, None).local, []
+
+        def replace_result(reply: Any) -> None:
+            replaced.append(reply.results.pop())
+            reply.results.append(uncertain)
+            local._receive(reply)
+
+        store.node.core.sessions._subscribers[local._stream] = replace_result
         assert (await store.call(increment, wire.IncrementResult)).value == 2
-        assert len(lost) == 1
+        assert len(replaced) == 1
         client = store.node.gateway._clients.get(None, None)
         assert (await client.get("n")).value == b"2"
         assert [one.waiting for _, one in client.caller.dispatcher.open_sessions()] == [0]

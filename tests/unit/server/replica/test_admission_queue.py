@@ -7,6 +7,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.events import (
+    Abandoned,
     Bootstrapped,
     Disconnected,
     Proposed,
@@ -114,6 +115,59 @@ def test_waiting_commands_of_a_closed_connection_are_dropped():
     assert machine.value(b"4/0") == b""
     assert machine.value(b"5/0") is None
     assert machine.replica.admission.pending_commands == 0
+
+
+@pytest.mark.parametrize("per_batch", [1, 7, 70])
+def test_withdrawn_commands_are_not_applied_and_the_others_keep_their_order(per_batch):
+    machine = alone(SMALL)
+    ids = []
+    for first in range(0, 70, per_batch):
+        ids += machine.propose(*map(txn, range(first, first + per_batch)))
+    in_log, waiting = ids[0], [ids[6], *ids[14:21], ids[30], ids[69]]
+    machine.turn(Abandoned(CLIENT, GROUP, frozenset([in_log, *waiting])))
+    assert {machine.error(request).code for request in waiting} == {wire.BUSY}
+    machine.settle()
+    revisions = [machine.answers[request].txn.revision for request in ids if request not in waiting]
+    assert revisions == list(range(2, 62))
+    missing = [ids[number] for number in range(70) if machine.value(b"%d/0" % number) is None]
+    assert missing == waiting
+    assert machine.replica.admission.pending_commands == 0
+
+
+def test_withdrawal_affects_only_its_own_connection():
+    machine = alone(SMALL)
+    ids = machine.propose(*map(txn, range(70)))
+    machine.turn(Abandoned(OTHER_CLIENT, GROUP, frozenset(ids)))
+    machine.settle()
+    assert all(machine.answers[request].HasField("txn") for request in ids)
+
+
+def test_partly_withdrawn_malformed_batch_gets_one_reply_for_each_id():
+    machine = alone(SMALL)
+    machine.propose(*map(txn, range(10)))
+    malformed = machine.request(2)
+    machine.turn(Proposed(CLIENT, GROUP, malformed, b"\xff"))
+    machine.turn(Abandoned(CLIENT, GROUP, frozenset(malformed[:1])))
+    machine.settle()
+    assert [machine.error(request).code for request in malformed] == [wire.MALFORMED] * 2
+
+
+def test_withdrawn_retry_leaves_the_first_result_and_the_session_usable():
+    machine = alone(SMALL)
+    (opening,) = machine.propose(wire.Submission(session_open=wire.SessionOpen()))
+    machine.settle()
+    session = machine.answers[opening].session_open.session
+
+    def increment(sequence):
+        return wire.Submission(increment={"key": b"n", "by": 1}, session=session, sequence=sequence)
+
+    machine.propose(increment(1))
+    machine.settle()
+    machine.propose(*map(txn, range(70)))
+    *withdrawn, retry, third = machine.propose(*map(increment, (1, 2, 1, 3)))
+    machine.turn(Abandoned(CLIENT, GROUP, frozenset(withdrawn)))
+    machine.settle()
+    assert [machine.answers[request].increment.value for request in (retry, third)] == [1, 2]
 
 
 def test_waiting_commands_are_redirected_when_the_leadership_is_lost():

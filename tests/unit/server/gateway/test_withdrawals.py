@@ -1,0 +1,82 @@
+"""In every API, a write that waits for admission is withdrawn when its caller gives up."""
+
+import asyncio
+import contextlib
+
+import grpc.aio
+import pytest
+
+from kvorum import AsyncClient, UnknownOutcome
+from kvorum_proto import etcd_pb2, store_pb2
+from kvorum_server.replica.admission.work_limit import WorkLimit
+from tests.kit.cluster import eventually
+from tests.kit.local_node import local_node
+
+pytestmark = pytest.mark.interpreted
+
+LONG_SECONDS = 60
+
+
+async def library_put(kv, address, timeout):
+    await kv.put("key", "late", timeout=timeout)
+
+
+async def grpc_put(address, path, request, timeout):
+    async with grpc.aio.insecure_channel(address) as channel:
+        await channel.unary_unary(path)(request.SerializeToString(), timeout=timeout)
+
+
+async def store_put(kv, address, timeout):
+    request = store_pb2.PutRequest(key=b"key", value=b"late")
+    await grpc_put(address, "/kvorum.v1.Store/Put", request, timeout)
+
+
+async def etcd_put(kv, address, timeout):
+    request = etcd_pb2.PutRequest(key=b"key", value=b"late")
+    await grpc_put(address, "/etcdserverpb.KV/Put", request, timeout)
+
+
+async def http_put(address, target, body, timeout):
+    reader, writer = await asyncio.open_connection(*address.split(":"))
+    with contextlib.closing(writer):
+        head = f"{target} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {len(body)}\r\n\r\n"
+        writer.write(head.encode() + body)
+        await asyncio.wait_for(reader.readline(), timeout)
+
+
+async def rest_put(kv, address, timeout):
+    await http_put(address, "PUT /v1/kv/key", b"late", timeout)
+
+
+async def etcd_json_put(kv, address, timeout):
+    await http_put(address, "POST /v3/kv/put", b'{"key": "a2V5", "value": "bGF0ZQ=="}', timeout)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True], ids=["timeout", "cancelled"])
+@pytest.mark.parametrize("put", [library_put, store_put, etcd_put, rest_put, etcd_json_put])
+async def test_abandoned_write_is_never_applied(tmp_path, monkeypatch, put, is_cancelled):
+    async with local_node(tmp_path) as node, AsyncClient(node.config.listen) as kv:
+        address = node.config.listen
+        await put(kv, address, LONG_SECONDS)  # opens the session
+        assert (await kv.get("key")).value == b"late"
+        await kv.put("key", "confirmed")
+        admission = node.core.manager.replicas[1].admission
+
+        async def is_waiting():
+            return admission.has_waiting
+
+        async def is_withdrawn():
+            return not admission.has_waiting
+
+        with monkeypatch.context() as overload:
+            overload.setattr(WorkLimit, "free", lambda limit, unapplied: 0)
+            call = asyncio.create_task(put(kv, address, LONG_SECONDS if is_cancelled else 2))
+            await eventually(is_waiting, "the write to wait for admission")
+            if is_cancelled:
+                call.cancel()
+            failures = (asyncio.CancelledError, TimeoutError, UnknownOutcome, grpc.aio.AioRpcError)
+            with pytest.raises(failures):
+                await call
+            await eventually(is_withdrawn, "the withdrawal")
+        await kv.put("other", "")
+        assert (await kv.get("key")).value == b"confirmed"
