@@ -1,10 +1,11 @@
-"""Mutants that make lease renewals wait behind a long backlog of unapplied entries."""
+"""Mutants that mishandle the requests behind a long backlog of unapplied entries."""
 
 import sys
 
 import pytest
 
 from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.replica.admission.control import Admission
 from kvorum_server.replica.requests import Requests
 
@@ -18,3 +19,13 @@ def admit_by_command_count(patch: pytest.MonkeyPatch) -> None:
     """A leader limits only the number of unapplied commands, and renewals wait for all of them."""
     patch.setattr(Admission, "_free_work", lambda self: sys.maxsize)
     patch.setattr(Requests, "is_overdue", lambda self, entry: False)
+
+
+def ignore_withdrawals(patch: pytest.MonkeyPatch) -> None:
+    """A write keeps waiting for admission after its caller has given up."""
+    patch.setattr(Admission, "withdraw", lambda self, event, outbox: None)
+
+
+def keep_cancelled_grpc_writes(patch: pytest.MonkeyPatch) -> None:
+    """The gateway does not withdraw a write when its call is cancelled."""
+    patch.setattr(LocalRequests, "withdraw", lambda self, call: None)

@@ -387,6 +387,13 @@ MUTANTS = (
     # Backlogs
     Mutant(backlog.lead_before_applying, "kvorum 0.6.0", profiles.no_faults, "locks under load"),
     Mutant(backlog.admit_by_command_count, "kvorum 0.6.0", profiles.no_faults, "locks under load"),
+    Mutant(backlog.ignore_withdrawals, "kvorum 0.7.0", profiles.no_faults, "timeouts under load"),
+    Mutant(
+        backlog.keep_cancelled_grpc_writes,
+        "kvorum 0.7.0",
+        profiles.no_faults,
+        "timeouts under load",
+    ),
     # Disk space
     Mutant(space.discard_needed_replica, "docs/operate/disk-space.md", profiles.scarce_space),
     Mutant(space.keep_stranded_replica, "docs/operate/disk-space.md", profiles.scarce_space),

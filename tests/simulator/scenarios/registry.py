@@ -3,7 +3,13 @@
 from collections.abc import Callable
 
 from tests.simulator.profiles import Profile, general_swarm
-from tests.simulator.scenarios import half_broken, holding, sustained_loads, unreadable_states
+from tests.simulator.scenarios import (
+    abandoning,
+    half_broken,
+    holding,
+    sustained_loads,
+    unreadable_states,
+)
 from tests.simulator.scenarios.banking import Banking
 from tests.simulator.scenarios.booking import Booking
 from tests.simulator.scenarios.counters import Counters
@@ -67,6 +73,7 @@ SCENARIOS = (
     *half_broken.FAULTS,
     *unreadable_states.FAULTS,
     holding.NAME,
+    abandoning.NAME,
 )
 
 
@@ -76,8 +83,9 @@ def run_scenario(
     """Run the scenario called `name`. Failures are reported, not raised."""
     if name in UNDER_LOAD:
         return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
-    if name == holding.NAME:
-        return holding.report_of(seed, profile=profile, print_lines=print_lines)
+    for module in (holding, abandoning):
+        if name == module.NAME:
+            return module.report_of(seed, profile=profile, print_lines=print_lines)
     for module in (half_broken, unreadable_states):
         if name in module.FAULTS:
             return module.report_of(seed, name, profile=profile, print_lines=print_lines)
