@@ -78,7 +78,10 @@ class DeadlineExceeded(KvorumError, TimeoutError):
 
 
 class UnknownOutcome(KvorumError):
-    """A write was sent but not confirmed, so it may have been applied. Read before retrying.
+    """A write was sent but not confirmed, so it may have been applied, or may be applied later.
+
+    A read cannot rule that out. Repeat only a write that is harmless twice, such as a txn with a
+    condition that its first application makes false.
 
     Attributes:
         transaction: The id to pass to `AsyncClient.transaction_outcome`, or None if the write was

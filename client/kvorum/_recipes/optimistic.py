@@ -84,7 +84,7 @@ class Optimistic:
         Raises:
             Conflict: All attempts conflicted with other writes. Nothing was changed.
             DeadlineExceeded: Attempts conflicted until the deadline. Nothing was changed.
-            UnknownOutcome: The update may have been applied. Read the key before retrying.
+            UnknownOutcome: The update may have been applied, or may be applied later.
 
         Example::
 
