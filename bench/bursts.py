@@ -30,8 +30,8 @@ from kvorum_proto import store_pb2 as store
 from tests.kit.cluster import Cluster, NodeProcess
 
 CALLS = 2500
-HTTP_CONNECTIONS = 2000
-"""A node serves 2,048 HTTP calls concurrently."""
+HTTP_CONNECTIONS = 200
+"""A node closes connections if more than 256 have not sent their first request."""
 TXN_PUTS = 100
 TIMEOUT_SECONDS = 120.0
 SHORT_TIMEOUT_SECONDS = 2.0
