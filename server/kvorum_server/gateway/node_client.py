@@ -24,6 +24,7 @@ from kvorum_server.gateway.sdk import (
     LoggedIn,
     Pending,
     QueryCall,
+    Request,
     Route,
     Stream,
 )
@@ -75,6 +76,11 @@ class ForwardingCaller(Caller):
         call = QueryCall(route, query, decoder, future, loop.time() + seconds, seconds)
         self.local.query(call, loop.time())
         return call, future
+
+    def give_up(self, call: Request) -> None:
+        if isinstance(call, CommandCall):
+            self.local.withdraw(call)
+        super().give_up(call)
 
 
 class NodeClient(AsyncClient):
