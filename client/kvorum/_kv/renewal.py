@@ -22,7 +22,7 @@ EARLY_SHARE = 0.5
 """How early a lease may be renewed, as a fraction of its renewal interval."""
 RETRY_SHARE = 0.02
 """The delay after a failed renewal, as a fraction of the TTL."""
-STALL_SHARE = 0.1
+STALL_SHARE = 0.125
 """The shortest stall that counts, as a fraction of the TTL. A renewal needs only a few iterations
 of the event loop, so shorter stalls leave enough time for it.
 """

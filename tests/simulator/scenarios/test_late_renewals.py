@@ -37,7 +37,7 @@ def test_busy_holder_gets_an_error_that_names_its_process(step):
 
 @pytest.mark.parametrize(
     ("earlier_stall", "step"),
-    [(0, 0), (5, 0), (0, 0.5)],
+    [(0, 0), (5, 0), (0, 1)],
     ids=["idle", "stall before the last renewal", "short steps"],
 )
 def test_outage_is_not_blamed_on_the_holder(earlier_stall, step):
@@ -47,6 +47,8 @@ def test_outage_is_not_blamed_on_the_holder(earlier_stall, step):
             await compute(process, earlier_stall)
             await asyncio.sleep(1)
             setup.cluster.nodes[0].pause()
+            await asyncio.sleep(3)
+            await compute(process, 1.5)  # one stall during the outage does not explain the loss
             while step and lock.held:
                 await compute(process, step)
             await lock.lost.wait()
