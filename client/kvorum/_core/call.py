@@ -177,6 +177,7 @@ class CommandCall(Call):
     __slots__ = (
         "batch",
         "encoded",
+        "is_cleanup",
         "is_withdrawn",
         "repeatable",
         "sequence",
@@ -203,6 +204,8 @@ class CommandCall(Call):
         self.repeatable = False
         self.uncertain = False
         """Whether an attempt that is no longer in flight may have been applied."""
+        self.is_cleanup = False
+        """Whether the write is still wanted after its deadline, and so is never withdrawn."""
         self.is_withdrawn = False
         """Whether the caller has given up, so that the write must not be sent again."""
         self.urgent = False

@@ -47,7 +47,7 @@ class PendingCalls:
 
     def withdraw(self, call: CommandCall) -> None:
         """Stop sending `call`, and request that its nodes drop it if it waits for admission."""
-        if call.carriers and not call.is_withdrawn:
+        if call.carriers and not (call.is_withdrawn or call.is_cleanup):
             self.withdrawn.append(call)
         call.is_withdrawn = True
 

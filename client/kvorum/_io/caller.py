@@ -261,9 +261,12 @@ class Caller:
         """
         batch = CommandBatch(submissions=[command])
         try:
-            _, future = self.start_idempotent(route, batch, decoder, timeout)
+            call, future = self.start_idempotent(route, batch, decoder, timeout)
         except KvorumError:
             return None
+        # If a busy leader's queue is longer than the timeout, no retry would ever reach its front.
+        assert isinstance(call, CommandCall)
+        call.is_cleanup = True
         self._keep_in_background(future)
         return future
 

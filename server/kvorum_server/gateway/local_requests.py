@@ -272,7 +272,9 @@ class LocalRequests:
         """Stop the scans among the pending requests `ids`, and withdraw the writes."""
         by_group: dict[int, list[int]] = {}
         for request_id in ids:
-            by_group.setdefault(self.pending[request_id].route.group, []).append(request_id)
+            call = self.pending[request_id]
+            if not (isinstance(call, CommandCall) and call.is_cleanup):
+                by_group.setdefault(call.route.group, []).append(request_id)
         for group, group_ids in by_group.items():
             self._requests.abandon(Abandoned(self._stream, group, frozenset(group_ids)))
 

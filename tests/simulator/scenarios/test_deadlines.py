@@ -5,6 +5,7 @@ The integration tests cover the same behaviour with real processes, but assert n
 
 import asyncio
 import cProfile
+from dataclasses import replace
 
 import pytest
 
@@ -14,8 +15,8 @@ from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.discovery.members import view_of
 from tests.kit.tiers import rotated_after
 from tests.simulator.clients.process import ProcessClient
-from tests.simulator.scenarios.process_cluster import quiet_cluster
-from tests.simulator.world.scheduler import SECOND
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, quiet_cluster, run_processes
+from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 TTL = 1.5
 
@@ -278,3 +279,28 @@ def test_waiting_writes_take_over_the_grant_of_a_cancelled_write():
 
     with quiet_cluster(partitions=2) as setup:
         setup.enter(program).start()
+
+
+def test_lock_is_released_behind_a_backlog_that_exceeds_the_timeout():
+    async def program(process):
+        async with process.client(timeout=1) as kv:
+            lock = kv.lock("lock", ttl=60)
+            await lock.acquire()
+
+            async def load(writer):
+                while True:
+                    puts = [Put(f"{writer}/{key}", "") for key in range(40)]
+                    await kv.txn(then=puts, timeout=60)
+
+            writers = [asyncio.create_task(load(writer)) for writer in range(60)]
+            await asyncio.sleep(1)
+            await lock.release()
+            await asyncio.sleep(4)  # the backlog takes 2.4 s
+            is_locked = await kv.lock("lock").locked()
+            for writer in writers:
+                writer.cancel()
+            await asyncio.wait(writers)
+            assert not is_locked
+
+    config = replace(QUIET_CONFIG, entry_commands_max=40)
+    run_processes(program, partitions=1, config=config, row_time=MILLISECOND)
