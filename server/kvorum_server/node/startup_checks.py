@@ -46,7 +46,9 @@ def check_restart(
     `own_name` is the node's name in that cluster, or empty if it is unknown.
     """
     names = {member.name for member in bootstrap.members}
-    if initial_cluster is not None and names != set(initial_cluster.addresses):
+    differs = initial_cluster is not None and names != set(initial_cluster.addresses)
+    # After a restore, the option may still list the initial nodes of the previous cluster.
+    if differs and not bootstrap.recovered_from:
         known = ",".join(f"{member.name}={member.address}" for member in bootstrap.members)
         raise ConfigError(
             f"initial_cluster disagrees with the data in {config.data}: that cluster was created "

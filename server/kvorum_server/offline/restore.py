@@ -56,6 +56,10 @@ PARTITIONS_MAX = 1 << 16
 STAGING_SUFFIX = ".restoring"
 CLUSTER_ID_BYTES = 16
 IDENTITY_BYTES = 8
+LATER_WRITES_WARNING = (
+    "the new cluster lacks all writes that were made after the backup; to change the number of "
+    "partitions without loss, stop the clients before you save the backup"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,7 +108,7 @@ class Restore:
         limits = dict(self.limits)
         if problem := raise_problem(saved, limits) or node_problem(saved, limits):
             raise ConfigError(f"--limit: {problem}")
-        return make_bootstrap(
+        bootstrap = make_bootstrap(
             cluster_id=self.derive("cluster", checksum, CLUSTER_ID_BYTES),
             members=self.cluster.members,
             identities={name: self.identity(name, checksum) for name in names},
@@ -117,6 +121,8 @@ class Restore:
             users=self._users(header),
             level=header.level,
         )
+        bootstrap.recovered_from = header.cluster_id
+        return bootstrap
 
     def _users(self, header: BackupHeader) -> BackupUsers | None:
         if self.with_users:
@@ -137,6 +143,8 @@ def main(arguments: Sequence[str]) -> int:
     if omission := restored["omission"]:
         warning = f"the backup was {omission}; the new cluster lacks those keys"
         print(f"kvorum-server: warning: {warning}", file=sys.stderr)
+    if restored["repartitioned"]:
+        print(f"kvorum-server: warning: {LATER_WRITES_WARNING}", file=sys.stderr)
     print(f"kvorum-server: warning: {_token_warning(wanted.revision_min)}", file=sys.stderr)
     return 0
 
@@ -201,6 +209,7 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
         "identity": f"{identity:016x}",
         "items": items,
         "omission": omission_note(reader.header),
+        "repartitioned": bootstrap.partitions != reader.header.partitions,
         "file_items": sum(count.items for count in reader.counts),
         "revisions": {
             str(group): restored.meta.revision

@@ -246,9 +246,10 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
     """
     if other.cluster_id and other.cluster_id == bootstrap.recovered_from:
         raise HandshakeRejected(
-            f"the data directory of {other.name} is from before the cluster of {own.name} was "
-            f"recovered with --force-new-cluster, and must not be used again; give {other.name} "
-            f"an empty --data directory and run `kvorum member add {other.name} {other.address}`"
+            f"the data directory of {other.name} belongs to cluster {other.cluster_id.hex()}, from "
+            f"which the cluster of {own.name} was restored or recovered with --force-new-cluster; "
+            f"to move {other.name} to the new cluster, give it an empty --data directory and run "
+            f"`kvorum member add {other.name} {other.address}`"
         )
     if not other.fresh and other.cluster_id != bootstrap.cluster_id:
         raise HandshakeRejected(

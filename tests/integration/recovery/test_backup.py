@@ -257,6 +257,24 @@ async def test_restored_single_node_cluster_starts_with_up(
         assert await asyncio.to_thread(run, ["down", "--data", data]) == 0
 
 
+async def test_restored_nodes_start_with_the_options_from_before_a_node_was_added(
+    saved: tuple[Path, list[Item], bytes], tmp_path: Path
+) -> None:
+    path, items, _ = saved
+    cluster = Cluster(tmp_path, 2)
+    first, added = cluster.nodes
+    for node in cluster.nodes:
+        arguments = ["--name", node.name, "--initial-cluster", cluster.initial, "--token", "t"]
+        assert run(["backup", "restore", str(path), "--data", str(node.data), *arguments]) == 0
+    try:
+        first.start("--initial-cluster", f"n1={first.address}")
+        added.start("--initial-cluster", f"n1={first.address}", "--join", first.address)
+        async with cluster.client() as kv:
+            await check_restored(kv, items)
+    finally:
+        cluster.end()
+
+
 async def test_restored_nodes_form_a_cluster_only_with_the_same_token(
     saved: tuple[Path, list[Item], bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -345,6 +345,15 @@ def test_subcommand_warns_of_reused_fencing_tokens(
     assert f"{condition} reuses fencing tokens" in line
 
 
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_subcommand_warns_of_later_writes_if_the_partitions_change(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], partitions: int
+) -> None:
+    file_of(tmp_path / "a.kvb")
+    assert main(command(tmp_path, "--partitions", str(partitions))) == 0
+    assert ("stop the clients before you save" in capsys.readouterr().err) == (partitions == 2)
+
+
 @pytest.mark.parametrize(
     ("more", "code", "report"),
     [

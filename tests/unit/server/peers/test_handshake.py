@@ -68,7 +68,7 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
         (
             RECOVERED,
             hello(),
-            "before the cluster of n1 was recovered .* must not be used again",
+            "from which the cluster of n1 was restored or recovered .* empty --data directory",
         ),
         (MEMBER, hello(FRESH, identity=99), "was emptied or lost.*`kvorum member replace n2`"),
         (MEMBER, hello(name="n3"), "n3 uses the data directory of n2"),
