@@ -1,12 +1,19 @@
 """CA rotation without downtime, following the steps in docs/operate/security.md."""
 
+import re
 import shutil
+import subprocess
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from kvorum import TLS, AsyncClient, KvorumError
-from kvorum_cli.certificates import make_ca, make_node, make_user
+from kvorum_cli.certificates import Certificate, make_ca, make_node, make_user, read_certificates
+from kvorum_cli.main import run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/operate/security.md"
 
 
 def install(source: Path, target: Path) -> None:
@@ -109,3 +116,25 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
         assert await last_step(cluster, only_new) == b"done"
     finally:
         cluster.end()
+
+
+def test_renewal_after_the_documented_rotations_uses_the_new_ca(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    section = PAGE.read_text().partition("### A new CA")[2].partition("\n### ")[0]
+    commands = re.findall(r"(?:^ *\$ |Run `)([^`\n]+)", section, re.MULTILINE)
+    monkeypatch.chdir(tmp_path)
+    directory = Path("kvorum-certs")
+    authority = make_ca(directory).certificate
+    make_node(directory, "n1", ["db1"])
+    for _ in range(2):
+        for command in commands:
+            if command.startswith("kvorum "):
+                assert run(command.split()[1:]) == 0
+            else:
+                subprocess.run(["sh", "-c", command], check=True)
+        previous = authority
+        (authority,) = map(Certificate.of, read_certificates(directory / "ca.pem"))
+        renewed = make_node(directory, "n1", force=True).certificate
+        assert renewed.issuer == authority.name != previous.name
+        assert "db1" in renewed.hosts
