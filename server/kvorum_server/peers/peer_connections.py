@@ -191,16 +191,18 @@ class PeerConnections:
         """Exchange messages until the stream ends, and return how to close it."""
         stream = self.streams.begin(peer)
         decisions: list[StreamDecision] = []
+
+        # Clean up here, because the listener cancels this task when an incoming stream breaks.
+        def end(error: BaseException | None) -> None:
+            if self._transports.get(peer.identity) is transport:
+                del self._transports[peer.identity]
+            decisions.append(self.streams.end(stream, error))
+
         self._transports[peer.identity] = transport
         self.close_revoked()  # a revocation may have arrived during the hellos
-        errors = await drive(
-            stream, transport, lambda error: decisions.append(self.streams.end(stream, error))
-        )
-        for error in errors:
+        for error in await drive(stream, transport, end):
             if not isinstance(error, EXPECTED):
                 raise error
-        if self._transports.get(peer.identity) is transport:
-            del self._transports[peer.identity]
         return decisions[0]
 
 

@@ -278,6 +278,28 @@ async def test_node_certificate_can_be_revoked_only_while_it_is_not_in_use(
         await eventually(lambda: has_peers(middle.endpoint, 2), "the new certificate is accepted")
 
 
+async def test_certificate_of_a_killed_node_can_be_revoked(tmp_path: Path) -> None:
+    async with guarded_cluster(tmp_path) as cluster, cluster.client() as root:
+        nodes = (await root.cluster_status()).nodes
+        # The smaller identity dials, so both survivors have accepted the stream of this node.
+        victim = min(nodes, key=lambda one: one.identity)
+
+        async def is_connected() -> bool:
+            return all(one.connected for one in (await root.status(victim.endpoint)).members)
+
+        await eventually(is_connected, "the node is connected to both others")
+        next(node for node in cluster.nodes if node.name == victim.name).kill()
+
+        async def is_revoked() -> bool:
+            try:
+                await root.revoke_certificate(victim.certificate_serial)
+            except InvalidRequest:
+                return False
+            return True
+
+        await eventually(is_revoked, "the survivors no longer count the certificate as in use")
+
+
 async def test_removed_node_certificate_cannot_read_status_until_added_again(
     tmp_path: Path,
 ) -> None:
