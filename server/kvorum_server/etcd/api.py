@@ -90,7 +90,7 @@ class EtcdApi:
         self._keyspace: Keyspace | None = None
         self._leader: LeaderMonitor | None = None
         kv = KvService(node.config, reclaims)
-        lease = LeaseService(node.config)
+        lease = LeaseService(node.config, gateway.randomness)
         queues = WaitQueues(node, kv, lease)
         services: dict[str, Mapping[str, EtcdMethod]] = {
             "KV": kv.methods,

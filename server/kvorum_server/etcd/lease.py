@@ -7,6 +7,7 @@ partition.
 import asyncio
 import contextlib
 import math
+import random
 from typing import Final
 
 from kvorum import KvorumError
@@ -16,6 +17,7 @@ from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context, EtcdMethod, batch_of, check_size, parse, unary
 from kvorum_server.etcd.errors import EtcdError
 from kvorum_server.etcd.renewals import Renewals
+from kvorum_server.gateway.sdk import MANAGED_LEASE_MIN
 from kvorum_server.gateway.statuses import LEASE_TTL_TOO_LARGE, TIMED_OUT
 
 TTL_SECONDS_MIN: Final = 2
@@ -27,8 +29,9 @@ POLL_SECONDS = 0.02
 
 
 class LeaseService:
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, randomness: random.Random) -> None:
         self._config = config
+        self._randomness = randomness
         self._renewals = Renewals(config.lease_keep_alives_max)
         self.methods: dict[str, EtcdMethod] = {
             "LeaseGrant": unary(etcd.LeaseGrantRequest, self.grant, is_stepped=True),
@@ -44,7 +47,10 @@ class LeaseService:
         ttl = max(request.TTL, TTL_SECONDS_MIN, math.ceil(self._config.lease_ttl_ms_min / 1000))
         if ttl * 1000 > self._config.lease_ttl_ms_max:
             raise EtcdError(LEASE_TTL_TOO_LARGE)
-        command = batch_of(lease_grant=wire.LeaseGrant(lease=request.ID, ttl_ms=ttl * 1000))
+        # The partition would derive the id from the log index, which repeats after a recovery. The
+        # holder of a lost lease could then renew or revoke the lease of another client.
+        lease = request.ID or self._randomness.randrange(1, MANAGED_LEASE_MIN)
+        command = batch_of(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=ttl * 1000))
         loop = asyncio.get_running_loop()
         sent_at = loop.time()
         result = (await context.command(command)).lease_grant

@@ -78,7 +78,7 @@ class Gateway:
         self._guard = guard
         self._dial_node = dial
         self._tasks = tasks
-        self._randomness = randomness or random.SystemRandom()
+        self.randomness = randomness or random.SystemRandom()
         self._clients = UserClients(self._create_client, node.config.client_calls_max)
         has_tls = bool(node.config.tls_certificate)
         names = Names(node=node.config.name if has_tls else "")
@@ -156,7 +156,7 @@ class Gateway:
         open_local = partial(
             LocalRequests, self._node.manager, self._node.sessions, self._own_caller
         )
-        client = NodeClient(self._address, dial, identity, self._randomness, open_local)
+        client = NodeClient(self._address, dial, identity, self.randomness, open_local)
         # Set the client's limit above any request that `requests.parse` accepts. The leader then
         # applies the exact limit, so that the result is the same at every node.
         limit = self._node.config.request_bytes_max + 2 * REQUEST_MARGIN_BYTES

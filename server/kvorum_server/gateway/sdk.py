@@ -23,6 +23,7 @@ from kvorum._io.caller import Caller, Pending
 from kvorum._io.channel import Dial, Dialled, Stream
 from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
+from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
 from kvorum._kv.timeline import Timeline, item_at, key_or_prefix
 from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
 from kvorum._operations import (
@@ -53,6 +54,7 @@ __all__ = [
     "FRAME_BYTES_MAX",
     "FRAME_REQUESTS_MAX",
     "INT64_MAX",
+    "MANAGED_LEASE_MIN",
     "QUIET_SECONDS",
     "RESERVED",
     "RETRYABLE_CODES",

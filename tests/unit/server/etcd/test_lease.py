@@ -31,6 +31,19 @@ async def test_lease_is_shared_with_kvorums_clients(tmp_path):
         assert [one.ID for one in listed.leases] == [1, 2, 4, 5]
 
 
+async def test_lost_log_entries_do_not_cause_reused_lease_ids(tmp_path):
+    # Both clusters have the same log indexes, like a cluster before and after a recovery.
+    leases = []
+    for name in ("lost", "recovered"):
+        (tmp_path / name).mkdir()
+        async with serving(tmp_path / name) as served:
+            for _ in range(20):
+                leases.append((await served.etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600))).ID)
+                leases.append(await served.kv.grant_lease(600))
+    assert len(set(leases)) == len(leases)
+    assert all(0 < lease < 2**53 for lease in leases), "JSON parsers round larger ids"
+
+
 async def test_grant_raises_a_short_ttl_and_rejects_invalid_requests(tmp_path):
     async with serving(tmp_path) as served:
         grant = served.etcd.LeaseGrant
