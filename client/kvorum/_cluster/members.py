@@ -4,7 +4,7 @@ The catalog has no sessions, so the client may resend only idempotent commands.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -17,8 +17,9 @@ from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
 from kvorum._types import Duration, Member, Membership
-from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
+from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
+from kvorum_proto.quoting import as_typed
 
 NAME = "the name of the member"
 
@@ -150,7 +151,9 @@ class MemberMethods(KeyValue):
         submission.promote_member.name = as_text(name, NAME)
         await _change(self._caller, submission, timeout)
 
-    async def remove_member(self, name: str, *, timeout: Duration | None = None) -> None:
+    async def remove_member(
+        self, name: str, *, also: Collection[str] = (), timeout: Duration | None = None
+    ) -> None:
         """Remove a member, or cancel the addition of a node that has not joined yet.
 
         Removal is permanent: the node's data directory can never rejoin this cluster. If a
@@ -160,11 +163,13 @@ class MemberMethods(KeyValue):
 
         Args:
             name: The name of the node.
+            also: The members that the node is still replacing, which are removed with it.
             timeout: The deadline for each request, in seconds.
 
         Raises:
             InvalidRequest: The member does not exist or is still needed, for example because the
-                other members cannot hold all replicas.
+                other members cannot hold all replicas, or because it is replacing a member that
+                is not in `also`.
             UnknownOutcome: The response was lost. Check `membership` before you retry a
                 cancellation, because a second one removes the member.
 
@@ -176,7 +181,11 @@ class MemberMethods(KeyValue):
         """
         submission = Submission()
         submission.remove_member.name = name = as_text(name, NAME)
-        membership = await _query_members(self._caller, MEMBERSHIP, timeout)
+        if isinstance(also, str | bytes):
+            raise InvalidRequest(f"also must be a list of names, such as [{also!r}]")
+        named = {as_text(other, NAME) for other in also}
+        membership, replaced = await _query_replacement(self._caller, name, timeout)
+        _check_removable(name, replaced, named)
         # A second copy of a cancellation would remove a member with the same name.
         cancels = any(node.name == name for node in membership.expected)
         is_member = any(member.name == name for member in membership.members)
@@ -206,7 +215,13 @@ class MemberMethods(KeyValue):
         """
         submission = Submission()
         submission.remove_member.name = name = as_text(name, NAME)
-        _check_cancellable(await _query_members(self._caller, MEMBERSHIP, timeout), name)
+        membership, replaced = await _query_replacement(self._caller, name, timeout)
+        if replaced:
+            raise InvalidRequest(
+                f"{name} has already joined to replace {' and '.join(sorted(replaced))}, which "
+                f"cannot be cancelled, so nothing was changed; {_how_to_finish(name)}"
+            )
+        _check_cancellable(membership, name)
         # The catalog has one command for both purposes, so a second copy could remove a member.
         await _change(self._caller, submission, timeout, may_resend=False)
 
@@ -392,6 +407,49 @@ class MemberMethods(KeyValue):
         await _status.transfer_leadership(
             self._caller.environment.dial, addresses, group, target, seconds, cluster_id
         )
+
+
+async def _query_replacement(
+    caller: Caller, name: str, timeout: Duration | None
+) -> tuple[Membership, set[str]]:
+    """Return the membership, and the names of the members that would leave together with `name`."""
+
+    def decode(result: Result) -> tuple[Membership, set[str]]:
+        membership = MEMBERSHIP.decode(result)
+        if any(node.name == name for node in membership.expected):
+            return membership, set()  # the removal only cancels the join
+        # A replacement inherits the ring number of the member that it replaces.
+        members = result.members.members
+        numbers = {one.ring_number for one in members if one.name == name and not one.leaving_since}
+        return membership, {
+            one.name
+            for one in members
+            if one.leaving_since and one.ring_number and one.ring_number in numbers
+        }
+
+    return await _query_members(caller, Decoder(MEMBERSHIP.arm, decode), timeout)
+
+
+def _check_removable(name: str, replaced: set[str], also: set[str]) -> None:
+    if unrelated := sorted(also - replaced - {name}):
+        raise InvalidRequest(
+            f"{name} is not replacing {' or '.join(unrelated)}, so nothing was changed; remove "
+            "each member separately"
+        )
+    if unnamed := sorted(replaced - also - {name}):
+        flags = " ".join(f"--also {as_typed(other)}" for other in sorted(replaced - {name}))
+        raise InvalidRequest(
+            f"removing {name} would also remove {' and '.join(unnamed)}, which it is replacing, so "
+            f"nothing was changed; {_how_to_finish(name)}; to remove them together, run "
+            f"'kvorum member remove {as_typed(name)} {flags}'"
+        )
+
+
+def _how_to_finish(name: str) -> str:
+    return (
+        f"let {name} catch up, or replace it with 'kvorum member replace {as_typed(name)} "
+        "NEW_NAME HOST:PORT'"
+    )
 
 
 def _check_cancellable(membership: Membership, name: str) -> None:

@@ -229,6 +229,7 @@ class MembershipManager:
             self._directory.name_of,
             voters_min=sum(seat.voter for seat in placement.seats) if is_moving else 0,
             gone=replica.gone,
+            predecessors=catalog.roster.predecessors,
         )
         replica.waiting_for = step.waiting
         if replica.group == CATALOG_GROUP:

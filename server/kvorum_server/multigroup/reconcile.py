@@ -33,6 +33,7 @@ def next_step(
     name_of: Callable[[NodeId], str] = "{:016x}".format,
     voters_min: int = 0,
     gone: Collection[ReplicaId] = (),
+    predecessors: Callable[[NodeId], Collection[NodeId]] = lambda _: (),
 ) -> Step:
     """Return the next step from the committed `configuration` towards `placement`.
 
@@ -51,6 +52,7 @@ def next_step(
         voters_min: No voter is removed if fewer than this number would remain.
         gone: Replica ids that their nodes have rejected as outdated. A learner with such an id is
             added again under a new id.
+        predecessors: Returns the nodes that a node replaces besides the one that its seat names.
 
     >>> three = Configuration.initial((11, 22, 33))
     >>> seats = [Seat(identity=identity, voter=True) for identity in (11, 22, 44)]
@@ -76,7 +78,9 @@ def next_step(
     seats = {seat.identity: seat for seat in placement.seats}
     changed = _with_learners(configuration, seats, gone)
     if changed is None:
-        step = _with_voters(configuration, seats, caught_up, able, name_of, voters_min)
+        step = _with_voters(
+            configuration, seats, caught_up, able, name_of, voters_min, predecessors
+        )
         if step.waiting:
             return step
         changed = step.configuration
@@ -125,6 +129,7 @@ def _with_voters(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
     voters_min: int,
+    predecessors: Callable[[NodeId], Collection[NodeId]],
 ) -> Step:
     """Return the step that promotes ready learners and drops unwanted voters, if possible."""
 
@@ -148,6 +153,7 @@ def _with_voters(
         else:
             behind.append(name_of(seat.identity))
             kept.add(seat.replaces)  # the voter that this learner replaces stays for now
+            kept.update(predecessors(seat.identity))
     voters = [
         replica
         for replica in configuration.voters

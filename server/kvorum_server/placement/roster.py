@@ -113,6 +113,19 @@ class Roster:
         found = [member for member in self.members.values() if member.name == name]
         return min(found, key=lambda member: member.leaving_since, default=None)
 
+    def predecessors(self, identity: NodeId) -> list[NodeId]:
+        """Return the leaving members that `identity` replaces, directly or through a replacement
+        that was itself replaced.
+        """
+        member = self.members.get(identity)
+        if member is None or not member.ring_number:
+            return []
+        return [
+            other.identity
+            for other in self.members.values()
+            if other.leaving_since and other.ring_number == member.ring_number
+        ]
+
     def preferred_leader(self, group: GroupId) -> NodeId:
         return next(seat.identity for seat in self.placements[group].seats if seat.voter)
 
