@@ -34,6 +34,7 @@ class Shell:
         assert run(["--endpoints", self.endpoints, *arguments]) == code
         out, error = self.capture.readouterr()
         error = re.sub(rb"(?m)^kvorum: to undo.*\n", b"", error)
+        error = re.sub(rb"(?m)^kvorum: under systemd.*\n(  .*\n)+", b"", error)
         if code == 0:
             assert error == b""
             return out.decode(errors="surrogateescape")

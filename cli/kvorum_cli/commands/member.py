@@ -29,7 +29,7 @@ from kvorum_cli.settings import (
     show_help_without_subcommand,
     tls_paths,
 )
-from kvorum_cli.views.output import write_json, write_line, write_note, write_stderr
+from kvorum_cli.views.output import json_text, write_json, write_line, write_note, write_stderr
 from kvorum_cli.views.table import (
     MemberView,
     console,
@@ -40,6 +40,8 @@ from kvorum_cli.views.table import (
 from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
 from kvorum_proto.quoting import as_typed
 
+CONFIG_DIRECTORY = "/etc/kvorum"
+"""The directory of a node's files under the systemd unit in ``deploy/``."""
 POLL_SECONDS = 0.2
 STATUS_SECONDS_MAX = 2.0
 """A node that does not respond within this time is shown as unreachable."""
@@ -417,13 +419,21 @@ def _print_start_command(
     ]
     join = as_typed(",".join(members))
     command = f"kvorum-server --name {as_typed(name)} --listen {as_typed(address)} --join {join}"
+    config = {"name": name, "listen": address, "join": ",".join(members)}
     if any(tls_paths(settings()).values()):
         files = f"--tls-certificate {as_typed(name)}.pem --tls-key {as_typed(name)}.key"
         command += f" {files} --tls-ca ca.pem"
+        config["tls_certificate"] = f"{CONFIG_DIRECTORY}/{name}.pem"
+        config["tls_key"] = f"{CONFIG_DIRECTORY}/{name}.key"
+        config["tls_ca"] = f"{CONFIG_DIRECTORY}/ca.pem"
     _print_result(
-        {**fields, "start": command},
+        {**fields, "start": command, "config": config},
         f"{name} may join; start it with an empty --data directory:\n  {command}",
     )
+    if not settings().json:  # on standard error, because scripts read the command above
+        write_note(f"under systemd, set these options in {CONFIG_DIRECTORY}/kvorum.toml instead:")
+        for option, value in config.items():
+            write_stderr(f"  {option} = {json_text(value)}\n")
 
 
 # --- Waiting ---

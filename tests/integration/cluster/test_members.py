@@ -82,7 +82,7 @@ async def replace(cluster: Cluster, directory: Path, old: str, name: str) -> Non
     first, second = await process.stdout.readline(), await process.stdout.readline()
     assert first.decode() == f"{name} may join; start it with an empty --data directory:\n"
     assert process.stderr is not None
-    assert f"waiting for {name} to be started" in (await process.stderr.readline()).decode()
+    await process.stderr.readuntil(f"waiting for {name} to be started".encode())
     await newcomer(cluster, directory, name, location, second.decode().strip())
     output, error_output = await process.communicate()
     assert output.decode() == f"{name} has replaced {old}\n", error_output.decode()
