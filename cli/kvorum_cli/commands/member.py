@@ -227,8 +227,14 @@ def promote(name: str, wait: bool) -> None:
 
 @member.command(cls=Command, examples="kvorum member remove n2")
 @click.argument("name")
+@click.option(
+    "--also",
+    multiple=True,
+    metavar="OLD",
+    help="Also remove OLD, which NAME is still replacing; repeatable.",
+)
 @wait_option
-def remove(name: str, wait: bool) -> None:
+def remove(name: str, also: tuple[str, ...], wait: bool) -> None:
     """Remove a member, or a node that has not joined yet.
 
     Rejected if a group would lose its quorum of connected nodes. A removed node stops
@@ -252,7 +258,7 @@ def remove(name: str, wait: bool) -> None:
                 f"{EXPECTED_FIRST_LEVEL} with 'kvorum cluster level', then cancel the replacement "
                 f"with 'kvorum member cancel {as_typed(name)}'",
             )
-        await client.remove_member(name)
+        await client.remove_member(name, also=also)
         if is_expected:
             _print_result({"removed": name}, f"{name} is no longer expected to join")
             if is_member:
@@ -261,7 +267,8 @@ def remove(name: str, wait: bool) -> None:
                     "running this command again removes it"
                 )
             return
-        _print_result({"removed": name}, f"{name} will be removed")
+        names = " and ".join(dict.fromkeys((name, *also)))
+        _print_result({"removed": name}, f"{names} will be removed")
         if wait:
             # Wait with the same client, which has discovered all members. A new client would know
             # only the configured endpoints, which may name only the node that is leaving.
