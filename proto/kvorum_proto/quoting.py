@@ -1,6 +1,7 @@
 """Show text from users in a terminal, or in a suggested shell command."""
 
 import os
+import re
 import shlex
 from pathlib import Path
 
@@ -33,14 +34,28 @@ def hex_escaped(character: str) -> str:
 
 
 def as_typed(word: str | Path) -> str:
-    r"""Quote `word` for a shell, on one line.
+    r"""Quote `word` for any POSIX shell, on one line. Dash does not support ``$'...'``.
 
-    >>> print(as_typed("n1"), as_typed("my data"), as_typed("new\nline"))
-    n1 'my data' $'new\nline'
+    >>> print(as_typed("n1"), as_typed("CORP\\dave"), as_typed("new\nline"))
+    n1 'CORP\dave' "$(printf 'new\012line')"
     """
-    word = str(word)
-    text = printable(os.fsencode(word).decode(errors="surrogateescape").replace("\\", "\\\\"))
-    # The CLI collapses repeated spaces in an error message, so they are escaped too.
-    if text == word and "  " not in word:
-        return shlex.quote(word)
-    return "$'" + text.replace("'", "\\'").replace("  ", r" \x20") + "'"
+    text = os.fsencode(word).decode(errors="surrogateescape")
+    if text.isprintable():
+        quoted = shlex.quote(text)
+    else:
+        # A command substitution drops trailing newlines. The default IFS ends with a newline.
+        body = text.rstrip("\n")
+        newlines = "${IFS#??}" * (len(text) - len(body))
+        pattern = "".join(map(_printf_escaped, body))
+        if pattern.startswith("-"):  # printf would parse an option
+            pattern = r"\055" + pattern[1:]
+        quoted = f"\"$(printf '{pattern}'){newlines}\""
+    # The CLI collapses repeated spaces in an error message, so empty quotes separate them.
+    return re.sub("(?<= )(?= )", "''", quoted)
+
+
+def _printf_escaped(character: str) -> str:
+    # An interactive bash expands "!" in double quotes.
+    if character.isprintable() and character not in "%\\'!":
+        return character
+    return "".join(f"\\{byte:03o}" for byte in character.encode(errors="surrogateescape"))

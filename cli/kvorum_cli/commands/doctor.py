@@ -107,7 +107,9 @@ def own_certificate_problems(path: Path, now: float) -> list[Problem]:
     if not is_renewal_due(certificate.begins.timestamp(), ends, now):
         return []
     expiry = f"expires in {describe_remaining(ends - now)}" if ends > now else "has expired"
-    remedy = f"'kvorum cert client {as_typed(certificate.name)} --force' makes a new one"
+    name = as_typed(certificate.name)
+    arguments = f"--force -- {name}" if certificate.name.startswith("-") else f"{name} --force"
+    remedy = f"'kvorum cert client {arguments}' makes a new one"
     return [
         Problem(
             "warning" if ends > now else "critical",

@@ -38,6 +38,7 @@ from kvorum_cli.views.output import (
     write_stderr,
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
+from kvorum_proto.quoting import as_typed
 from kvorum_proto.shorten import shorten
 
 CAPABILITIES = ("members", "backup", "users", "status")
@@ -425,8 +426,8 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
             Exit.REFUSED,
             f"you are connected as {name!r}, which is not "
             f"{'an administrator' if is_user else 'a user'}, so enabling auth would lock you out; "
-            f"run 'kvorum auth enable --admin {name}' to make that name an administrator and "
-            "enable auth",
+            f"run 'kvorum auth enable --admin {as_typed(name)}' to make that name an administrator "
+            "and enable auth",
         )
     if admin is not None:
         # The cluster checks the nodes too, but only after --admin has changed users and roles.

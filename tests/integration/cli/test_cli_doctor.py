@@ -68,4 +68,4 @@ async def test_name_of_an_archive_is_escaped(tmp_path, capsysbinary):
     for output in outputs:
         assert r"a\x1b[2J" in output
         assert "\x1b" not in output
-    assert rf"kvorum backup unfollow $'{tmp_path}/a\x1b[2J\nb'" in outputs[0]
+    assert rf"""kvorum backup unfollow "$(printf '{tmp_path}/a\033[2J\012b')"'""" in outputs[0]

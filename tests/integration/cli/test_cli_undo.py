@@ -38,7 +38,7 @@ def undo_of(cluster, capsysbinary):
         assert run([*options, *arguments]) == 0
         command = capsysbinary.readouterr().err.partition(b": kvorum ")[2]
         assert command.startswith(b"revert ")
-        words = subprocess.check_output(["bash", "-c", rb"printf '%s\0' " + command])
+        words = subprocess.check_output(["sh", "-c", rb"printf '%s\0' " + command])
         return [*map(os.fsdecode, words.split(b"\0")[:-1]), "--yes", *timeout]
 
     return undo_of

@@ -435,7 +435,7 @@ def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
 def test_suggested_data_option_is_shell_quoted(tmp_path: Path, name: str) -> None:
     cluster = LocalCluster(tmp_path / name, ClusterOptions(nodes=1).manifest())
     suggested = str(Stop(Exit.REFUSED, f"printf %s{cluster.data_option}"))
-    output = subprocess.run(["bash", "-c", suggested], capture_output=True, check=True).stdout
+    output = subprocess.run(["sh", "-c", suggested], capture_output=True, check=True).stdout
     assert output == b"--data" + os.fsencode(tmp_path / name)
 
 
