@@ -14,7 +14,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import asdict, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -435,10 +435,27 @@ def _report_undone(undone: AccessChanges) -> None:
         "the restored cluster lacks access that was granted later; an intruder may have granted "
         "it, so run only the commands that you trust:"
     )
-    for heading, commands in ((withdrawn, undone.withdrawn), (granted, undone.granted)):
+    user = f", as the user {' or '.join(undone.administrators)}" if undone.administrators else ""
+    last = (
+        "warning: the restored cluster lacks later restrictions that affect administrators; run "
+        f"these commands last, before clients can connect{user}:"
+    )
+    for heading, commands in (
+        (withdrawn, undone.withdrawn),
+        (granted, undone.granted),
+        (last, undone.withdrawn_last),
+    ):
         if commands:
             write_note(heading)
             write_stderr("".join(f"  {command}\n" for command in commands))
+
+
+def _json_undone(undone: AccessChanges) -> dict[str, list[str]]:
+    return {
+        "withdrawn": [*undone.withdrawn, *undone.withdrawn_last],
+        "granted": undone.granted,
+        "commands": [*undone.withdrawn, *undone.granted, *undone.withdrawn_last],
+    }
 
 
 def _report(
@@ -456,7 +473,7 @@ def _report(
                 "cluster_id": restored.cluster_id,
                 "items": restored.items,
                 "revisions": {str(group): number for group, number in restored.revisions.items()},
-                **({"time": time, "later_access": undone and asdict(undone)} if time else {}),
+                **({"time": time, "later_access": undone and _json_undone(undone)} if time else {}),
             }
         )
         return

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import itertools
 import json
 import subprocess
 import sys
@@ -10,13 +11,16 @@ import pytest
 
 from kvorum._archive.lookup import time_text
 from kvorum_cli.commands.access_changes import AccessChanges, access_changes
+from kvorum_cli.commands.backup import _report_undone
 from kvorum_cli.main import run
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.command_pb2 import Grant, Role
+from kvorum_proto.command_pb2 import Grant, Role, User
 from tests.integration.support.archive import Site
+from tests.kit.certificates import Authority
 from tests.kit.cluster import running_cluster
+from tests.kit.local_node import local_node
 
-ODD = "-o'dd $(name)"
+ODD = "-o'dd\\  $(name)"
 
 
 async def set_up(kv):
@@ -49,9 +53,9 @@ async def change_access(kv):
 
 
 def words_of(command):
-    """Return the arguments that bash passes to ``kvorum``."""
+    """Return the arguments that sh passes to ``kvorum``."""
     script = f"kvorum() {{ printf '%s\\0' \"$@\"; }}; {command}"
-    output = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
+    output = subprocess.run(["sh", "-c", script], capture_output=True, check=True).stdout
     return output.decode(errors="surrogateescape").split("\0")[:-1]
 
 
@@ -83,7 +87,8 @@ async def test_listed_commands_repeat_the_later_changes(tmp_path, capsys, monkey
         *later["withdrawn"]
     }
     assert "kvorum role grant new --to ann" in later["granted"]
-    commands = [*later["withdrawn"], *later["granted"]]
+    commands = later["commands"]
+    assert commands == [*later["withdrawn"], *later["granted"]]
     assert [line[2:] for line in error.splitlines() if line.startswith("  ")] == commands
 
     async with running_cluster(tmp_path / "new", 1) as cluster, cluster.client() as kv:
@@ -98,12 +103,12 @@ async def test_listed_commands_repeat_the_later_changes(tmp_path, capsys, monkey
         assert (repeated.users, repeated.roles) == (wanted.users, wanted.roles)
         assert [revoked.serial for revoked in repeated.revoked_certificates] == ["4F1C"]
 
-    assert restore("latest")[0] == {"withdrawn": [], "granted": []}
+    assert restore("latest")[0] == {"withdrawn": [], "granted": [], "commands": []}
 
     *_, changed, _, last = site.files("segments")
     last.write_bytes(b"corrupt")
     certificates, error = restore("damaged end", "--to", to, "--without-users")
-    assert certificates == {"withdrawn": commands[:1], "granted": commands[-1:]}
+    assert (certificates["withdrawn"], certificates["granted"]) == (commands[:1], commands[-1:])
     assert "cannot be listed" in error
 
     changed.write_bytes(b"corrupt")
@@ -112,10 +117,44 @@ async def test_listed_commands_repeat_the_later_changes(tmp_path, capsys, monkey
     assert "cannot be listed" in error
 
 
+def administered_by(name, number, role):
+    user = User(name=name, number=number, roles=[role])
+    return BackupUsers(enabled=True, users=[user], roles=[Role(name=role, capabilities=["users"])])
+
+
+async def test_commands_that_change_administrators_work_in_the_printed_order(tmp_path, capsys):
+    states = [
+        BackupUsers(),
+        administered_by("ann", 1, "first"),
+        administered_by("CORP\\dave", 2, "second"),
+        administered_by("CORP\\dave", 3, "third"),  # removed and added again
+    ]
+    authority = Authority(tmp_path / "certificates")
+    own = authority.node("n1")
+    options = {"tls_certificate": own.certificate, "tls_key": own.key, "tls_ca": own.ca}
+    user = authority.user("ann")
+    async with local_node(tmp_path / "n1", **options) as node:
+        for old, new in itertools.pairwise(states):
+            capsys.readouterr()
+            _report_undone(access_changes(old, new, without_users=False))
+            for line in capsys.readouterr().err.splitlines():
+                if name := line.partition("as the user ")[2].removesuffix(":"):
+                    user = authority.user(name)
+                elif line.startswith("  "):
+                    words = ["--endpoints", node.config.listen, "--tls-ca", user.ca]
+                    words += ["--tls-certificate", user.certificate, "--tls-key", user.key]
+                    assert await asyncio.to_thread(run, [*words, *words_of(line)]) == 0, line
+            accounts = node.core.manager.directory.catalog.accounts
+            (expected,) = new.users
+            assert accounts.enabled
+            assert list(accounts.users) == [expected.name]
+            assert list(accounts.roles) == accounts.users[expected.name].roles == expected.roles
+
+
 @pytest.mark.parametrize(
     ("is_enabled", "changes"),
     [
-        (True, AccessChanges(withdrawn=["kvorum auth enable"])),
+        (True, AccessChanges(withdrawn_last=["kvorum auth enable"])),
         (False, AccessChanges(granted=["kvorum auth disable"])),
     ],
 )
