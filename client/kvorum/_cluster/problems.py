@@ -30,6 +30,8 @@ Other nodes may consider a stalled node dead after the election timeout, which i
 default.
 """
 FREE_BYTES_MIN = 1 << 30
+ADVISED_REPLICAS_MAX = 5
+"""The most replicas to advise for several partitions, where further nodes add capacity instead."""
 SEVERITIES = ("critical", "warning", "note")
 COMPACTION_WARNING = (
     "deleting keys and compacting can discard the history; if you need 'kvorum revert', raise the "
@@ -63,10 +65,11 @@ def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
             print(problem.severity, problem.text, problem.remedy)
     """
     # Replacing a member changes the membership of its groups, which requires their quorums.
-    can_replace = not groups_without_quorum(cluster)
+    can_replace = bool(members_of(cluster)) and not groups_without_quorum(cluster)
     found = [
         *_of_members(cluster, can_replace),
         *_of_groups(cluster, can_replace),
+        *(problem for node in cluster.nodes for problem in _of_alarms(node, can_replace)),
         *(problem for node in cluster.nodes for problem in _of_node(node, cluster.nodes)),
         *_of_quarantines(cluster),
         *_of_connections(cluster.nodes),
@@ -297,13 +300,31 @@ def _responding(names: Sequence[str]) -> str:
     return f"only {_listed(names)} {verb}"
 
 
-def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
+def _of_alarms(node: NodeStatus, can_replace: bool) -> Iterator[Problem]:
     for alarm in node.alarms:
         severity: Severity = (
             "warning" if alarm.startswith(("disk full", "disk slow")) else "critical"
         )
-        remedy = COMPACTION_WARNING if "kvorum compact" in alarm else ""
+        remedy = _alarm_remedy(alarm, node.name, can_replace)
         yield Problem(severity, f"{node.name}: {alarm}", remedy)
+
+
+def _alarm_remedy(alarm: str, name: str, can_replace: bool) -> str:
+    if alarm.startswith("log quarantined"):
+        if can_replace:
+            return f"run 'kvorum member replace {name}'"
+        return (
+            "no quorum responds that could admit it; start any stopped members, and if a majority "
+            "has lost its log, see 'Recovering without the log' in docs/operate/repair.md"
+        )
+    if alarm.startswith("certificates not renewed"):
+        return (
+            "install a certificate and key from a CA in tls_ca; check them with 'kvorum cert show'"
+        )
+    return COMPACTION_WARNING if "kvorum compact" in alarm else ""
+
+
+def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
     if node.disk_free_bytes < FREE_BYTES_MIN:
         free = f"{node.disk_free_bytes / (1 << 20):,.0f} MiB of disk space left"
         if node.log_free_bytes >= FREE_BYTES_MIN:
@@ -422,23 +443,32 @@ def _of_zones(cluster: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_unused_members(cluster: ClusterStatus) -> Iterator[Problem]:
-    """Yield a note if the only partition could tolerate more failures with the present members."""
-    if not any(len(node.partitions) == 1 for node in cluster.nodes):
+    """Yield a note if the partitions could tolerate more failures with the present members."""
+    partitions = max((len(node.partitions) for node in cluster.nodes), default=0)
+    settled = [
+        state.names
+        for group, state, leader in _voters(cluster)
+        if group != CATALOG_GROUP and leader is not None and not leader.waiting
+    ]
+    if not settled or len(settled) != partitions:
         return
     members = [
         member for member in members_of(cluster).values() if not (member.learner or member.leaving)
     ]
-    possible = min(len(members), VOTERS_MAX)
-    for group, state, leader in _voters(cluster):
-        is_settled = group != CATALOG_GROUP and leader is not None and not leader.waiting
-        # A group of n voters tolerates (n - 1) // 2 failures.
-        if is_settled and (len(state.names) - 1) // 2 < (possible - 1) // 2:
-            yield Problem(
-                "note",
-                f"the keys are on only {len(state.names)} of {len(members)} nodes "
-                f"({_listed(state.names)}); the others add no fault tolerance",
-                f"run 'kvorum cluster replicas {possible}'",
-            )
+    possible = min(len(members), VOTERS_MAX if partitions == 1 else ADVISED_REPLICAS_MAX)
+    names = min(settled, key=len)
+    # A group of n voters tolerates (n - 1) // 2 failures.
+    if (len(names) - 1) // 2 >= (possible - 1) // 2:
+        return
+    share = f"only {len(names)} of {len(members)} nodes"
+    text = f"the keys are on {share} ({_listed(names)})"
+    if partitions > 1:
+        text = f"each partition is on {share}"
+    yield Problem(
+        "note",
+        f"{text}; the others add no fault tolerance",
+        f"run 'kvorum cluster replicas {possible}'",
+    )
 
 
 def _of_versions(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:

@@ -170,14 +170,19 @@ class Tls:
         if now - self._checked_at < RELOAD_CHECK_SECONDS:
             return
         self._checked_at = now
+        self.reload()
+
+    def reload(self) -> str:
+        """Load the files if they have changed. Return the reason if they are unusable, or ""."""
         try:
             if _state(self.files) != self._seen:
                 self._seen, self._loaded = self._load()
-                self._warned = ""
+            self._warned = ""
         except TlsError as error:  # the files may be only partly replaced
             if self._warned != str(error):
                 self._warned = str(error)
                 self._warn(str(error))
+        return self._warned
 
 
 class _ServerObject(ssl.SSLObject):

@@ -31,6 +31,11 @@ class Certificates:
         self._validity = Validity()
         self.validity()  # provides a previous result in case the CA file becomes unreadable
 
+    def alarm(self) -> str:
+        """Return an alarm if the node could not start with the current files, or ""."""
+        reason = "" if self._tls is None else self._tls.reload()
+        return reason and f"certificates not renewed, so the node cannot restart: {reason}"
+
     def validity(self) -> Validity:
         """Return the current periods, or the previous result while the CA file is unreadable."""
         if self._tls is None:

@@ -55,6 +55,8 @@ class LocalMember:
         self._has_made_bootstrap = False
         self.joins = parse_addresses(config.join)
         """Addresses of members of the running cluster that this node should join."""
+        self.has_lost_log = False
+        """Whether this node started without a cluster because its log was quarantined."""
         self._initial_cluster = _initial_cluster_of(config)
 
     # --- Startup ---
@@ -72,6 +74,7 @@ class LocalMember:
 
         Raise ConfigError if no other member is known.
         """
+        self.has_lost_log = True
         self.joins = self.joins or _others_in(self._initial_cluster, self._config.name)
         if not self.joins:
             raise ConfigError(

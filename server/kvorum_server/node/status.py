@@ -28,7 +28,7 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import reachable
 from kvorum_server.multigroup.raised_limits import highest_limits
-from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS, plaintext_alarm
+from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS, plaintext_alarm, waiting_reason
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, Configuration, ReplicaId
@@ -73,7 +73,9 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
         resident_bytes=resident_bytes(),
         uptime_seconds=node.uptime_seconds,
         loop_lag_ms=core.tick_clock.worst_lag_seconds * 1000,
-        alarms=alarms(manager, joins=bool(core.member.joins)),
+        alarms=alarms(
+            manager, joins=bool(core.member.joins), has_lost_log=core.member.has_lost_log
+        ),
         table=core.hello().table,
         log_bytes=core.wal.disk_bytes,
         state_bytes=engine.disk_bytes,
@@ -162,6 +164,8 @@ def _add_storage_quota(status: StatusResponse, node: "Node") -> None:
 
 
 def _add_security(status: StatusResponse, node: "Node") -> None:
+    if renewal_alarm := node.certificates.alarm():
+        status.alarms.append(renewal_alarm)
     validity = node.certificates.validity()
     catalog = node.core.manager.directory.catalog
     status.certificate_serial = validity.serial
@@ -232,7 +236,7 @@ def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | Non
     )
 
 
-def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
+def alarms(manager: "ReplicaManager", *, joins: bool, has_lost_log: bool = False) -> list[str]:
     """Return the node's alarms. `joins` means that the node is set to join a running cluster."""
     found = []
     if manager.disk_full:
@@ -249,11 +253,7 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     if rejection := manager.space.status.quota_rejection:
         found.append(rejection)
     if manager.bootstrap is None:
-        found.append(
-            "waiting to be added with `kvorum member add`"
-            if joins
-            else "waiting for the other initial nodes"
-        )
+        found.append(waiting_reason(joins=joins, has_lost_log=has_lost_log))
     for group, replica in sorted(manager.replicas.items()):
         if not manager.disk_full and replica.quorum_is_full():
             found.append(

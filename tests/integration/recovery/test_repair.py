@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncClient, KvorumError
+from kvorum import AsyncClient, KvorumError, problems_of
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
     Cluster,
@@ -34,6 +34,19 @@ def tool(*arguments: str) -> subprocess.CompletedProcess[str]:
 async def has_all_keys(client: AsyncClient) -> bool:
     items = await client.get_many([f"key {number}" for number in range(WRITES)])
     return all(item is not None for item in items.values())
+
+
+async def wait_for_advice(cluster: Cluster, remedy: str, count: int) -> None:
+    """Wait until ``doctor`` gives `remedy` for `count` quarantined logs, and no wrong advice."""
+
+    async def is_advised() -> bool:
+        async with cluster.client() as client:
+            problems = problems_of(await client.cluster_status())
+        assert "member add" not in str(problems)
+        remedies = [problem.remedy for problem in problems if "log quarantined" in problem.text]
+        return sum(remedy in given for given in remedies) == count
+
+    await eventually(is_advised, f"doctor advises {remedy}")
 
 
 async def fill(cluster: Cluster) -> None:
@@ -129,6 +142,7 @@ async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Pat
             return "kvorum member replace n1" in victim.log
 
         await eventually(logs_replacement_steps, "the node logs how to replace it")
+        await wait_for_advice(cluster, "kvorum member replace n1", 1)
         assert "quarantine-1" in victim.log
         assert (victim.data / "quarantine-1/log").is_dir()
         assert "at byte" in (victim.data / "quarantine-1/damage.txt").read_text()
@@ -163,6 +177,7 @@ async def test_three_corrupt_nodes_do_not_bootstrap_an_empty_cluster(tmp_path: P
                 return "must join again" in node.log
 
             await eventually(quarantined, f"{node.name} is quarantined")
+        await wait_for_advice(cluster, "Recovering without the log", 3)
         with pytest.raises(KvorumError):
             async with cluster.client(timeout=3.0) as client:
                 await client.put("empty", "cluster")

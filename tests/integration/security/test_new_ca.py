@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import TLS, AsyncClient, KvorumError
+from kvorum import TLS, AsyncClient, KvorumError, problems_of
 from kvorum_cli.certificates import Certificate, make_ca, make_node, make_user, read_certificates
 from kvorum_cli.main import run
+from tests.integration.support.secure_node import tls_node
+from tests.kit.certificates import Authority
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/operate/security.md"
@@ -138,3 +140,21 @@ def test_renewal_after_the_documented_rotations_uses_the_new_ca(
         renewed = make_node(directory, "n1", force=True).certificate
         assert renewed.issuer == authority.name != previous.name
         assert "db1" in renewed.hosts
+
+
+async def test_doctor_reports_a_certificate_from_an_untrusted_ca(tmp_path: Path) -> None:
+    async with tls_node(tmp_path) as (node, kv, _):
+
+        async def reports() -> list[str]:
+            problems = problems_of(await kv.cluster_status())
+            return [problem.text for problem in problems if "cannot restart" in problem.text]
+
+        assert await reports() == []
+        other = Authority(tmp_path / "other").node("n1")
+        install(Path(other.certificate), Path(node.config.tls_certificate))
+        install(Path(other.key), Path(node.config.tls_key))
+        (report,) = await reports()
+        assert "unknown CA" in report
+        authorities = Path(node.config.tls_ca)
+        authorities.write_bytes(authorities.read_bytes() + Path(other.ca).read_bytes())
+        assert await reports() == []

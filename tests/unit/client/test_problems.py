@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum import ArchiveStatus, ClusterStatus, NodeStatus, Partition, ReplicaStatus
+from kvorum import ArchiveStatus, ClusterStatus, NodeStatus, Partition, PeerStatus, ReplicaStatus
 from kvorum._cluster.problems import fault_tolerance_of, problems_of
 from tests.unit.client.status_setup import group, node
 
@@ -214,3 +214,17 @@ def test_advice_to_compact_warns_about_the_history() -> None:
     alarm = "storage quota exceeded: delete keys and run 'kvorum compact --keep 1 --reclaim'"
     (problem,) = problems_of(ClusterStatus((node(1, alarms=(alarm,)), node(2), node(3)), ()))
     assert "if you need 'kvorum revert', raise the quota" in problem.remedy
+
+
+@pytest.mark.parametrize(("count", "advised"), [(3, None), (4, None), (5, 5), (9, 5)])
+def test_more_replicas_are_advised_for_several_partitions(count: int, advised: int | None) -> None:
+    identities = range(1, count + 1)
+    members = tuple(PeerStatus(one, f"n{one}", f"h{one}:7400", True) for one in identities)
+    partitions = (Partition(1, 0, 0, "", ()), Partition(2, 1, 1, "", ()))
+    nodes = []
+    for identity in identities:
+        role = "leader" if identity == 1 else "follower"
+        groups = tuple(group(number, role) for number in range(3 if identity <= 3 else 1))
+        nodes.append(node(identity, members=members, partitions=partitions, groups=groups))
+    remedies = [problem.remedy for problem in problems_of(ClusterStatus(tuple(nodes), ()))]
+    assert remedies == ([f"run 'kvorum cluster replicas {advised}'"] if advised else [])
