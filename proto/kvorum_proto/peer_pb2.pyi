@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PeerHello(_message.Message):
-    __slots__ = ("wire_version_min", "wire_version_max", "cluster_id", "identity", "boot", "supported_level", "name", "initial_cluster_hash", "fresh", "process", "address", "joining", "log_end", "recovered_end", "zone", "weight", "choices", "expected_peer", "keeps_stream", "removal", "initial_level", "accepts_plaintext")
+    __slots__ = ("wire_version_min", "wire_version_max", "cluster_id", "identity", "boot", "supported_level", "name", "initial_cluster_hash", "fresh", "process", "address", "joining", "log_end", "recovered_end", "zone", "weight", "choices", "expected_peer", "keeps_stream", "removal", "initial_level", "accepts_plaintext", "committed")
     class ChoicesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -37,6 +37,7 @@ class PeerHello(_message.Message):
     REMOVAL_FIELD_NUMBER: _ClassVar[int]
     INITIAL_LEVEL_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_PLAINTEXT_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_FIELD_NUMBER: _ClassVar[int]
     wire_version_min: int
     wire_version_max: int
     cluster_id: bytes
@@ -59,7 +60,18 @@ class PeerHello(_message.Message):
     removal: str
     initial_level: int
     accepts_plaintext: bool
-    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: bool = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: bool = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: bool = ...) -> None: ...
+    committed: _containers.RepeatedCompositeFieldContainer[CommittedEntry]
+    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: bool = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: bool = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: bool = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ...) -> None: ...
+
+class CommittedEntry(_message.Message):
+    __slots__ = ("group", "index", "term")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    index: int
+    term: int
+    def __init__(self, group: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
 
 class LogPosition(_message.Message):
     __slots__ = ("segment", "offset")

@@ -131,6 +131,7 @@ class LocalMember:
             level=directory.level,
             accepts_plaintext=config.accepts_plaintext,
             initial_level=config.initial_level,
+            cores={group: replica.consensus for group, replica in manager.replicas.items()},
         )
 
     def _advertised_address(self) -> str:

@@ -17,6 +17,10 @@ The handshake detects a node that runs on a copy of a data directory in two ways
 
 A peer keeps these numbers only in memory, so it cannot detect a copy after its own restart.
 
+If all nodes return to old copies, some may commit new entries before a node with a newer copy
+starts. The hello therefore also names each group's last committed entry, and nodes whose committed
+entries contradict each other do not connect.
+
 A new cluster is created by the first node in ``--initial-cluster``. After all initial nodes have
 connected, that node creates the bootstrap record, and the fresh nodes adopt it (see
 ``placement/bootstrap.py``).
@@ -25,8 +29,9 @@ connected, that node creates the bootstrap record, and the fresh nodes adopt it 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kvorum_proto.peer_pb2 import Bootstrap, LogPosition, PeerHello
-from kvorum_server.types import Contact
+from kvorum_proto.peer_pb2 import Bootstrap, CommittedEntry, LogPosition, PeerHello
+from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.types import DIFFERENT_HISTORIES, Contact
 
 WIRE_VERSION_MIN = 1
 WIRE_VERSION_MAX = 2
@@ -88,6 +93,8 @@ class LocalNode:
     initial_level: int = 0
     """The highest feature level at which a new cluster may start; 0 = no limit."""
     accepts_plaintext: bool = False
+    cores: Mapping[int, ConsensusCore] = field(default_factory=dict)
+    """The consensus state of this node's replicas, by group."""
 
     def hello(self) -> PeerHello:
         return PeerHello(
@@ -110,6 +117,10 @@ class LocalNode:
             accepts_plaintext=self.accepts_plaintext,
             log_end=LogPosition(segment=self.log_end[0], offset=self.log_end[1]),
             recovered_end=LogPosition(segment=self.recovered_end[0], offset=self.recovered_end[1]),
+            committed=[
+                CommittedEntry(group=group, index=core.commit, term=core.log.term_of(core.commit))
+                for group, core in self.cores.items()
+            ],
         )
 
 
@@ -171,6 +182,7 @@ def validate_hello(
         _validate_as_fresh(own, other)
     else:
         _validate_as_member(own, own.bootstrap, other)
+        _check_histories(own, other)
 
 
 def check_certificate(other: PeerHello, certified: str) -> None:
@@ -279,6 +291,16 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
             f"{other.name} was started with {option} = {other.choices[option]}, but the cluster "
             f"of {own.name} has {own.choices[option]}, which cannot be changed; omit the option"
         )
+
+
+def _check_histories(own: LocalNode, other: PeerHello) -> None:
+    for entry in other.committed:
+        core = own.cores.get(entry.group)
+        if core is not None and core.log.contradicts(entry.index, entry.term, core.commit):
+            raise HandshakeRejected(
+                f"{own.name} and {other.name} have different histories of group {entry.group}; "
+                f"{DIFFERENT_HISTORIES}"
+            )
 
 
 def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:

@@ -477,6 +477,7 @@ class Node:
         """Add a log event to the timeline."""
         what = " ".join(f"{name}={value}" for name, value in details.items())
         self.world.trace.note(self.name, f"{event} {what}")
+        require(event != "different histories", f"{self.name} got an impossible message: {what}")
 
     warning = error = info
 

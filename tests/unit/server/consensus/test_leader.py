@@ -13,7 +13,13 @@ from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.health import LOST_PROBES_MAX
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
 from kvorum_server.consensus.raft import Raft
-from kvorum_server.consensus.ready import ProposeRejection, ReadReady, Ready, Role
+from kvorum_server.consensus.ready import (
+    ImpossibleMessage,
+    ProposeRejection,
+    ReadReady,
+    Ready,
+    Role,
+)
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,
@@ -135,13 +141,13 @@ def test_deposed_leader_sends_no_snapshot() -> None:
 
 def test_acknowledgement_beyond_sent_index_asserts() -> None:
     raft, _ = elected_leader()
-    with pytest.raises(AssertionError, match="more than was sent"):
+    with pytest.raises(ImpossibleMessage, match="more than was sent"):
         raft.step(2, AppendResponse(1, True, matched_index=2))
 
 
 def test_second_leader_in_same_term_asserts() -> None:
     raft, _ = elected_leader()
-    with pytest.raises(AssertionError, match="two leaders"):
+    with pytest.raises(ImpossibleMessage, match="two leaders"):
         raft.step(2, HeartbeatRequest(1, 0))
 
 

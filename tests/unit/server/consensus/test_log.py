@@ -3,6 +3,7 @@
 import pytest
 
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES, Log
+from kvorum_server.consensus.ready import ImpossibleMessage
 from kvorum_server.types import Configuration, Entry, EntryKind, SnapshotMeta
 
 FIRST = Configuration.initial((11, 12, 13))
@@ -61,7 +62,7 @@ def test_conflict_truncates_later_entries() -> None:
 
 
 def test_conflict_with_committed_entry_asserts() -> None:
-    with pytest.raises(AssertionError, match="committed entry"):
+    with pytest.raises(ImpossibleMessage, match="replace a committed"):
         log_of(1, 1, 1).merge([entry(2, 2)], commit=2)
 
 

@@ -10,7 +10,7 @@ import pytest
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.raft import Raft
-from kvorum_server.consensus.ready import ProposeRejection, Ready, Role
+from kvorum_server.consensus.ready import ImpossibleMessage, ProposeRejection, Ready, Role
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,
@@ -171,7 +171,7 @@ def test_stale_leader_receives_current_term() -> None:
 def test_two_leaders_in_one_term_assert() -> None:
     raft = replica()
     raft.step(2, HeartbeatRequest(1, 0))
-    with pytest.raises(AssertionError, match="two leaders"):
+    with pytest.raises(ImpossibleMessage, match="two leaders"):
         raft.step(3, HeartbeatRequest(1, 0))
 
 
