@@ -262,7 +262,7 @@ class Stopped(KvorumError):
 
 
 class WrongCluster(KvorumError):
-    """Every endpoint belongs to a different cluster than the expected one."""
+    """Every endpoint belongs to another cluster, or the cluster has returned to a disk snapshot."""
 
 
 class WrongLoop(KvorumError, RuntimeError):

@@ -15,7 +15,7 @@ from copy import copy
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
 from kvorum._core.results import SESSION_OPEN, Decoder, OpenedSession
-from kvorum._core.session import ClientSession
+from kvorum._core.session import ClientSession, first_sequence
 from kvorum._errors import (
     DeadlineExceeded,
     KvorumError,
@@ -277,7 +277,7 @@ def session_opening(waiting: CommandCall) -> CommandCall:
     return call
 
 
-def opened_session(opening: CommandCall, principal: int) -> ClientSession:
+def opened_session(opening: CommandCall, principal: int, log_time: int) -> ClientSession:
     """Return the session of the completed call `opening`, for the user with the id `principal`."""
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result
@@ -288,6 +288,7 @@ def opened_session(opening: CommandCall, principal: int) -> ClientSession:
         window=min(answer.window or SESSION_WINDOW_MAX, SESSION_WINDOW_MAX),
         now=opening.sent_at,
         principal=principal,
+        first=first_sequence(log_time),
     )
 
 

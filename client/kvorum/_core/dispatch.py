@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterator, Sequence
 from kvorum._core.balancing import Balancer, Balancing
 from kvorum._core.call import (
     CommandCall,
+    Outcome,
+    QueryCall,
     Request,
     failure_at_deadline,
     opened_session,
@@ -31,7 +33,9 @@ from kvorum._core.frames import PING, PING_GROUP, Packer, next_frame, withdrawal
 from kvorum._core.link import SILENCE_SECONDS, Link, LinkState
 from kvorum._core.log import SILENT, Log
 from kvorum._core.pending import PendingCalls
+from kvorum._core.results import VALIDATED
 from kvorum._core.retry_queue import RetryQueue
+from kvorum._core.rollbacks import RollbackGuard
 from kvorum._core.route import Route, requeue
 from kvorum._core.routing import RoutingTable
 from kvorum._core.session import ClientSession
@@ -44,7 +48,7 @@ from kvorum._errors import (
 )
 from kvorum._operations import REQUEST_BYTES_CEILING, REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.kv_pb2 import PartitionTable, ServerFrame, ServerHello
+from kvorum_proto.kv_pb2 import PartitionTable, Replies, ServerFrame, ServerHello
 from kvorum_proto.net.endpoints import Endpoint
 from kvorum_proto.wire.rules import EXPIRY_LAG, TOO_FULL_FOR_RANGE, rule_of
 
@@ -56,6 +60,9 @@ FEW_CALLS = 32
 """With more pending calls than this, `_sweep_during_search` does not examine them, and does not
 postpone the sweep.
 """
+
+ROLLBACK_CHECK_SECONDS = 5.0
+"""The timeout of the query that `check_for_rollback` sends."""
 
 CONTACT_GROUP = -1
 """The pseudo-group of requests that are never sent. They only wait for a node's hello."""
@@ -96,7 +103,11 @@ class Dispatcher:
         self._to_ping: list[Link] = []
         self._next_sweep = 0.0
         self._wrong_cluster = ""
-        """The error message, once every endpoint is known to belong to another cluster."""
+        """The error message, once every endpoint is known to belong to another cluster, or the
+        cluster to have returned to a disk snapshot.
+        """
+        self.rollbacks = RollbackGuard()
+        self._rollback_checks: dict[int, QueryCall] = {}
         self._is_closed = False
         self._principal = 0
         """The id of the authenticated user from the node's hello, or 0 if anonymous."""
@@ -193,6 +204,21 @@ class Dispatcher:
         self.pending.calls[call] = None
         call.route.enqueue(call)
 
+    def check_for_rollback(self, group: int, now: float) -> None:
+        """Query the leader of `group`, unless such a query is pending. Its response reveals whether
+        the cluster has lost a revision in `rollbacks`.
+        """
+        if self._rollback_checks.get(group) in self.pending.calls:
+            return
+        self.rollbacks.apply_to(map(self.directory.link, self.addresses()))
+        query = wire.Query()
+        query.validate.SetInParent()  # does nothing, and needs no permission
+        timeout = ROLLBACK_CHECK_SECONDS
+        call = QueryCall(self.route(group), query, VALIDATED, Outcome(), now + timeout, timeout)
+        self._rollback_checks[group] = call
+        self.pending.calls[call] = None
+        call.route.enqueue(call)
+
     def allow_request_bytes(self, size: int) -> None:
         self.request_bytes_max = min(max(self.request_bytes_max, size), REQUEST_BYTES_CEILING)
 
@@ -251,6 +277,9 @@ class Dispatcher:
         if mismatch := self.directory.identity_mismatch(link, hello):
             return mismatch
         link.become_ready(now)
+        for route in self._routes.values():
+            self.rollbacks.record(route.group, route.revision)
+        self.rollbacks.apply_to([link])
         self._log.info("connected to %s", link.address)
         for call in self.contact.queries:
             self.pending.succeed(call, None)
@@ -321,6 +350,8 @@ class Dispatcher:
             # While a long query runs, the node sends empty responses to show that it is alive.
             if not numbers:
                 self._keep_waiting(link, replies.group, now)
+            if replies.revision < link.revisions_min.get(replies.group, 0):
+                self._check_low_revision(link, replies)
             to_resend: list[Request] = []
             served: dict[Route, Request] = {}
             for number, result in zip(numbers, results, strict=True):
@@ -366,7 +397,13 @@ class Dispatcher:
                     self._log.info("the leader of group %d is %s", route.group, link.address)
                 route.record_log_time(link, replies.log_time, first.sent_at, now)
                 if route.opening is not None and route.opening.promise.done():
-                    self._session_opened(route)
+                    self._session_opened(route, replies.log_time)
+
+    def _check_low_revision(self, link: Link, replies: Replies) -> None:
+        self.rollbacks.check(link, replies)
+        if error := self.rollbacks.error:
+            self._wrong_cluster = error
+            self.pending.fail_all(WrongCluster(error), error)
 
     def _keep_waiting(self, link: Link, group: int, now: float) -> None:
         """Record that a long query is still running, so that it is not resent to another node."""
@@ -500,10 +537,16 @@ class Dispatcher:
         self.pending.calls[route.opening] = None
         route.requeue([route.opening])  # at the front, because the other writes need the session
 
-    def _session_opened(self, route: Route) -> None:
+    def _session_opened(self, route: Route, log_time: int) -> None:
         assert route.opening is not None, "no session was being opened"
-        route.session = opened_session(route.opening, self._principal)
+        route.session = opened_session(route.opening, self._principal, log_time)
         route.opening = None
+
+    def _drop_session(self, route: Route, session: ClientSession) -> None:
+        if route.session is session:
+            route.session = None
+        if not session.expired:
+            self.pending.expire(session)
 
     # --- Rejections ---
 
@@ -563,11 +606,14 @@ class Dispatcher:
                 link.unwanted = True
                 self._retries.add(call, error, now)
             case wire.SESSION_EXPIRED if isinstance(call, CommandCall) and call.session:
-                if route.session is call.session:
-                    route.session = None
-                if not call.session.expired:
-                    self.pending.expire(call.session)
+                self._drop_session(route, call.session)
                 return self._retry_without_session(call)
+            case wire.STALE_SEQUENCE if isinstance(call, CommandCall) and not call.promise.done():
+                # This client has not acknowledged the write, so another one uses the session.
+                if call.session is not None:
+                    self._drop_session(route, call.session)
+                route.confirm(link, now)
+                self.pending.fail(call, from_wire(error))
             case _:
                 route.confirm(link, now)
                 self.pending.fail(call, from_wire(error))

@@ -63,6 +63,7 @@ class Link:
         "address",
         "avoided_until",
         "changed_at",
+        "checked_after",
         "congested",
         "dead_seconds",
         "failures",
@@ -73,6 +74,7 @@ class Link:
         "reason",
         "received_at",
         "retry_at",
+        "revisions_min",
         "round_trip",
         "silent_since",
         "state",
@@ -110,6 +112,9 @@ class Link:
         self.unwanted = False
         """Whether the client's I/O layer should close this connection."""
         self.last_id = 0
+        self.revisions_min: dict[int, int] = {}
+        self.checked_after = 0
+        """Requests with higher ids must see `revisions_min`, by group (see `rollbacks.py`)."""
         self.in_flight: dict[int, Request] = {}
 
     def __repr__(self) -> str:

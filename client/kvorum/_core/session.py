@@ -9,8 +9,22 @@ commands with lower numbers. A command that the client has abandoned counts as a
 the group rejects a delayed copy of that command. The session's window limits how far new numbers
 may run ahead of `acknowledged_below`.
 
+Sequence numbers do not start at 1, because a cluster that returns to a disk snapshot gives the same
+session id to a second client. With different numbers, neither client can get the other's stored
+result. The one with the lower numbers gets STALE_SEQUENCE, and opens another session.
+
 In all methods, `now` is a monotonic time in seconds.
 """
+
+
+def first_sequence(log_time: int) -> int:
+    """Return the first sequence number of a session that was opened at `log_time`. Close times get
+    distant numbers (Knuth's multiplicative hash).
+
+    >>> [first_sequence(log_time) for log_time in (0, 1, 2)]
+    [1, 2654435762, 1013904227]
+    """
+    return 1 + log_time * 2_654_435_761 % 2**32
 
 
 class ClientSession:
@@ -27,7 +41,14 @@ class ClientSession:
     )
 
     def __init__(
-        self, identifier: int, *, idle_ms: int, window: int, now: float, principal: int = 0
+        self,
+        identifier: int,
+        *,
+        idle_ms: int,
+        window: int,
+        now: float,
+        principal: int = 0,
+        first: int = 1,
     ) -> None:
         assert identifier > 0, "0 is not a valid session"
         assert window > 0, "a session without a window could send nothing"
@@ -40,8 +61,8 @@ class ClientSession:
         self.expired = False
         self._idle = idle_ms / 1000
         self._window = window
-        self._next = 1
-        self._low = 1
+        self._next = first
+        self._low = first
         """A lower bound of `acknowledged_below`. Reading that property updates the bound."""
         self._waiting: set[int] = set()
 

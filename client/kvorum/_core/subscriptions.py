@@ -98,6 +98,7 @@ class Feed:
         "revision",
         "seen",
         "skip",
+        "start",
     )
 
     def __init__(self, create: WatchCreate, reader: Reader, now: float) -> None:
@@ -105,7 +106,7 @@ class Feed:
         self.create = create
         self.group = create.group
         self.reader = reader
-        self.revision = create.from_revision
+        self.revision = self.start = create.from_revision
         self.seen = 0
         """The number of events received at `revision`."""
         self.received = 0
@@ -123,6 +124,15 @@ class Feed:
         """The number of events at `revision` that a resumed feed will receive a second time."""
         self.received_at = now
         """When the serving node last sent a message."""
+
+    @property
+    def reached(self) -> int:
+        """The highest revision that a node has shown to this feed, or 0."""
+        if self.seen:
+            return self.revision
+        return (
+            self.revision - 1 if self.revision > self.start else 0
+        )  # `start` may be in the future
 
     def receive(self, messages: Sequence[WatchEvent]) -> None:
         """Buffer the watch events in `messages` until the application reads them.

@@ -78,7 +78,10 @@ RETRYABLE_CODES = frozenset(
 
 
 class WatchRegistry:
-    """All watches of a client. Not thread-safe; belongs to one event loop."""
+    """All watches of a client. Not thread-safe; belongs to one event loop.
+
+    `flush_requests` is called after a request was added to `dispatcher`.
+    """
 
     def __init__(
         self,
@@ -86,7 +89,9 @@ class WatchRegistry:
         jitter: Callable[[], float],
         *,
         feeds_per_stream: int = FEEDS_PER_STREAM,
+        flush_requests: Callable[[], None] = lambda: None,
     ) -> None:
+        self._flush_requests = flush_requests
         self._dispatcher = dispatcher
         self._jitter = jitter
         self._feeds_per_stream = feeds_per_stream
@@ -278,8 +283,14 @@ class WatchRegistry:
         self._dispatcher.directory.learn(hello)
         if mismatch := self._dispatcher.directory.identity_mismatch(link, hello):
             return mismatch
+        was_broken = link.failures > 0
         link.become_ready(now)
-        self._streams[link.address].begin(now)
+        stream = self._streams[link.address]
+        stream.begin(now)
+        if was_broken:  # see `received`
+            stream.progress_requests.update(
+                group for group, feeds in self._waiting.items() if feeds
+            )
         return None
 
     def broken(self, link: Link, reason: str, now: float) -> None:
@@ -299,6 +310,8 @@ class WatchRegistry:
         """Handle a frame from `link`. Raise `ProtocolViolation` if it is invalid."""
         stream = self._streams[link.address]
         stream.received_at = now
+        if error := self._dispatcher.rollbacks.error:
+            self.abandon(WrongCluster(error))
         if frame.HasField("hello"):  # a watch-only client learns of new nodes only here
             self._dispatcher.directory.learn(frame.hello)
         for events in frame.events:
@@ -316,6 +329,13 @@ class WatchRegistry:
                 self._ended(stream, feed, ended, now)
         for notification in frame.progress:
             stream.record_progress(notification)
+            # The node may merely lag, so only the leader can tell.
+            is_low = notification.revision < self._dispatcher.rollbacks.revisions.get(
+                notification.group, 0
+            )
+            if is_low and stream.feeds:
+                self._dispatcher.check_for_rollback(notification.group, now)
+                self._flush_requests()
 
     def tick(self, now: float) -> None:
         """Probe the quiet streams, and close those that are unresponsive or unused."""
@@ -376,6 +396,7 @@ class WatchRegistry:
     def _move(self, stream: NodeFeeds) -> None:
         for feed in list(stream.feeds.values()):
             stream.release(feed)
+            self._dispatcher.rollbacks.record(feed.group, feed.reached)
             self._wait(feed)
 
     def _assign_feeds(self, now: float) -> None:

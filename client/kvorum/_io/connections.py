@@ -103,7 +103,12 @@ class Connections:
             self._dispatcher,
             self._environment.randomness.random,
             feeds_per_stream=self._feeds_per_stream,
+            flush_requests=self._flush_requests,
         )
+
+    def _flush_requests(self) -> None:
+        if self.unusable is None:
+            self.pump().flush_soon()
 
     def check_loop(self) -> None:
         self._leave_closed_loop()
@@ -203,6 +208,8 @@ class Connections:
 
     async def _close_sessions(self, pump: Pump[ServerFrame]) -> None:
         """Close the sessions of the groups with an open connection, within `CLOSING_SECONDS`."""
+        if self._dispatcher.rollbacks.error:
+            return  # their ids may belong to other clients
         closings = []
         deadline = pump.loop.time() + CLOSING_SECONDS
         for route, session in self._dispatcher.open_sessions():

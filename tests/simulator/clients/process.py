@@ -23,9 +23,12 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 from kvorum._client import AsyncClient
+from kvorum._core.link import Link
+from kvorum._core.rollbacks import RollbackGuard
 from kvorum._errors import KvorumError
 from kvorum._io.environment import Environment
 from kvorum._kv.lease_keeper import POLL_SECONDS
+from kvorum_proto.kv_pb2 import Replies
 from kvorum_proto.wire.stream import StreamBroken
 from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.world.frames import ClientBytes, Frame
@@ -105,6 +108,19 @@ class ProcessStream:
         self._break("the stream was closed")
 
 
+class CheckedRollbackGuard(RollbackGuard):
+    """Fails the simulation if a client reports a rollback that the scenario has not caused."""
+
+    def __init__(self, process: "Process") -> None:
+        super().__init__()
+        self._process = process
+
+    def check(self, link: Link, replies: Replies) -> None:
+        super().check(link, replies)
+        is_false = bool(self.error) and not self._process.may_see_rollback
+        self._process.require(not is_false, f"without a rollback, {self.error}")
+
+
 class ProcessClient(AsyncClient):
     """An ``AsyncClient`` that uses the streams, clock and random generator of a process."""
 
@@ -116,6 +132,7 @@ class ProcessClient(AsyncClient):
             process=lambda: "simulated process",
         )
         super().__init__(endpoints, **options)
+        self._caller.dispatcher.rollbacks = CheckedRollbackGuard(process)
 
 
 Program = Callable[["Process"], Coroutine[Any, Any, None]]
@@ -155,6 +172,7 @@ class Process:
         self.failed = 0
         self.faults_stopped = False
         self.over = False
+        self.may_see_rollback = False
         self._follower_reads = follower_reads
         self._program = program
         self._scheduler = scheduler
