@@ -22,7 +22,7 @@ class AccessChanges:
     withdrawn_last: list[str] = field(default_factory=list)
     """The commands that could lock out the operator, or that need a later administrator."""
     administrators: list[str] = field(default_factory=list)
-    """The users who can run all of `withdrawn_last`."""
+    """The later administrators, each of which can run all of `withdrawn_last`."""
 
     def withdraw(self, command: str, *, is_last: bool) -> None:
         (self.withdrawn_last if is_last else self.withdrawn).append(command)
