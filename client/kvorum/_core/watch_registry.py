@@ -329,7 +329,7 @@ class WatchRegistry:
                 self._ended(stream, feed, ended, now)
         for notification in frame.progress:
             stream.record_progress(notification)
-            # The node may merely lag, so only the leader can tell.
+            # The node may merely lag, so only the leader's revision is proof.
             is_low = notification.revision < self._dispatcher.rollbacks.revisions.get(
                 notification.group, 0
             )
