@@ -20,13 +20,20 @@ def tour_block(page: str, language: str, comment: str = "tour") -> str:
 
 def run(command: list[str] | str, endpoints: str, directory: Path) -> str:
     """Run `command` and return its interleaved standard output and standard error."""
+    return completed(command, directory, KVORUM_ENDPOINTS=endpoints).stdout
+
+
+def completed(
+    command: list[str] | str, directory: Path, **variables: str
+) -> subprocess.CompletedProcess[str]:
+    """Run `command`, with ``sh`` if it is a string. The result's `stdout` has both outputs."""
     scripts = Path(sys.executable).parent
     environment = os.environ | {
         "PATH": f"{scripts}{os.pathsep}{os.environ['PATH']}",
-        "KVORUM_ENDPOINTS": endpoints,
         "NO_COLOR": "1",
+        **variables,
     }
-    done = subprocess.run(
+    return subprocess.run(
         command,
         shell=isinstance(command, str),
         cwd=directory,
@@ -38,7 +45,6 @@ def run(command: list[str] | str, endpoints: str, directory: Path) -> str:
         timeout=100,
         check=False,
     )
-    return done.stdout
 
 
 def steps(block: str) -> list[tuple[str, str]]:

@@ -1,0 +1,49 @@
+"""The procedures of deploy.md and upgrades.md."""
+
+from pathlib import Path
+
+from tests.integration.life.manual import Section
+from tests.integration.life.site import ADMINISTRATOR, APPLICATION, Site
+from tests.integration.support.released import RELEASES, installed
+
+
+async def deploy(site: Site) -> None:
+    """Start three nodes with TLS, auth and two partitions, and then the application."""
+    systemd = Section("deploy.md", "systemd")
+    await site.sh(systemd.command("cert ca"))
+    for user in (ADMINISTRATOR, APPLICATION):
+        await site.sh(systemd.command("cert client", {"ann": user}))
+        site.copy(["ca.pem", f"{user}.pem", f"{user}.key"], site.home(user))
+    site.machines = [await site.new_machine() for _ in range(3)]
+    for machine in site.machines:
+        machine.configure(initial_cluster=site.initial_cluster, partitions=2)
+        machine.start()
+    await site.healthy()
+    await site.sh(systemd.command("auth enable"))
+    async with site.client() as kv:
+        await kv.add_role("application")
+        await kv.grant("application", prefix="", read=True, write=True)
+        await kv.add_user(APPLICATION, roles=["application"])
+    await site.application.start(site.endpoints)
+    await site.application.advance()
+    await site.save_backup()
+
+
+async def roll_back_and_upgrade(site: Site) -> None:
+    """Install the previous release on one node at a time, and then the current one."""
+    upgrade = Section("upgrades.md", "Rolling upgrade")
+    await _install(site, installed(RELEASES[-1]))
+    async with site.client() as kv:
+        status = await kv.cluster_status()
+    assert {node.version for node in status.nodes} == {RELEASES[-1].version}
+    await site.application.check()
+    await site.sh(upgrade.command("backup save"))
+    (site.directory / "before.kvb").unlink()
+    await site.sh(upgrade.command("kvorum status"))
+    await _install(site, None)
+
+
+async def _install(site: Site, modules: Path | None) -> None:
+    for machine in site.machines:
+        machine.modules = modules
+    await site.restart_nodes()
