@@ -210,6 +210,12 @@ class Archiver:
         await self._check_chain()
         try:
             await self._append()
+        except WrongCluster:
+            # The archiver exits now, and its successor cannot know how long the cluster was idle.
+            if self._idle:
+                with suppress(KvorumError):
+                    await self._save_idle()
+            raise
         except StoreFull:
             if self._state is not _State.RETRYING:  # once per outage, not for each retry
                 await self._retention.free_space(self._tail.last.header)
