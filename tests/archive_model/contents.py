@@ -2,7 +2,7 @@
 
 from kvorum_proto.backup_pb2 import BackupGroup
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock
-from tests.archive_model.history import fingerprint
+from tests.archive_model.history import fingerprint, lasting_fields
 
 
 def contents_of(file):
@@ -17,3 +17,11 @@ def contents_of(file):
         else:
             leases[group].update((one.lease, one) for one in block.leases())
     return items, leases
+
+
+def header_of(file):
+    """Return the lasting fields of a backup's header, and rewind the file."""
+    file.seek(0)
+    header = BackupReader(file, "the restore").header
+    file.seek(0)
+    return lasting_fields(header)

@@ -10,7 +10,7 @@ from collections import Counter
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
-from kvorum import Compacted, KvorumError
+from kvorum import Compacted, KvorumError, WrongCluster
 from kvorum._archive.archiver import Archiver
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.lookup import NotCovered
@@ -91,12 +91,20 @@ class UnreliableStore(DirectoryStore):
             raise StoreFailed(self.location, "SlowDown")
 
 
+async def _restarted(kv):
+    """Close `kv`, and return a new client after the delay of a service manager."""
+    await kv.close()
+    await asyncio.sleep(1)
+    return await kv.successor()
+
+
 class Followers:
     """The processes that run ``kvorum backup follow``."""
 
     def __init__(self, site, store, keep, interval, note):
         self._site = site
         self._store = store
+        self._note = note
         self._options = Options(
             keep,
             interval,
@@ -109,14 +117,20 @@ class Followers:
         stop = asyncio.Event()
 
         async def follow(kv):
-            follower = await self._connect(kv)
+            follower, kv = await self._connect(kv)
             running = asyncio.create_task(follower.run())
             waiting = asyncio.create_task(stop.wait())
             await asyncio.wait((running, waiting), return_when=asyncio.FIRST_COMPLETED)
             running.cancel()
-            with suppress(asyncio.CancelledError):
-                await running
-            await follower.finish()
+            waiting.cancel()
+            try:
+                with suppress(asyncio.CancelledError):
+                    await running
+            except WrongCluster:
+                self._note("follow: exits, because the node has returned to a disk snapshot")
+                await follow(await _restarted(kv))
+            else:
+                await follower.finish()
 
         self.running.append((self._site.spawn(follow), stop))
 
@@ -124,18 +138,20 @@ class Followers:
         """Run a further follower that receives SIGTERM immediately, and so saves an idle time."""
 
         async def save(kv):
-            await (await self._connect(kv)).finish()
+            follower, _ = await self._connect(kv)
+            await follower.finish()
 
         process = self._site.spawn(save)
         while not process.has_ended:
             await asyncio.sleep(0.1)
 
     async def _connect(self, kv):
+        """Return a follower and its client."""
         while True:
             try:
-                return await Archiver.connect(kv, self._store, self._options)
+                return await Archiver.connect(kv, self._store, self._options), kv
             except KvorumError:
-                await asyncio.sleep(1)  # a service manager restarts the command
+                kv = await _restarted(kv)
 
     def kill(self):
         """Send SIGKILL to the oldest follower."""
@@ -153,9 +169,8 @@ class Followers:
 class Faults:
     """Injects faults. `workload` pauses while the node is down."""
 
-    def __init__(self, site, kv, history, workload, store, followers, chance, note):
+    def __init__(self, site, history, workload, store, followers, chance, note):
         self._site = site
-        self._kv = kv
         self._history = history
         self._workload = workload
         self._store = store
@@ -240,8 +255,9 @@ class Faults:
             disk, states, self._workload.recipes = snapshot
             self._history.return_to(states)
             self._site.mount(disk)
+            self._site.kv = await _restarted(self._site.kv)
         self._site.start_node()
-        await self._kv.count()
+        await self._site.kv.count()
         self._history.add_outage(start_us)
         if self.counts["fault: compaction"]:  # the follower cannot rule out a disk snapshot
             self._excuses.append(Excuse(start_us, self._site.now_us, (NotCovered,)))
@@ -282,9 +298,9 @@ class Faults:
         start_us = self._begin("compaction")
         self._compactions.append(start_us)
         for group in self._site.groups:
-            revision = await self._kv.current_revision(group=group)
+            revision = await self._site.kv.current_revision(group=group)
             with suppress(Compacted):
-                await self._kv.compact(revision, group=group)
+                await self._site.kv.compact(revision, group=group)
         self._excuses.append(Excuse(start_us, self._site.now_us, (NotCovered,)))
 
     async def _throttle(self):

@@ -10,8 +10,11 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import pairwise
 
-from kvorum_proto.wire.backup_file import ItemsBlock
+from kvorum_proto.backup_pb2 import BackupHeader
+from kvorum_proto.wire.backup_file import ItemsBlock, LeasesBlock
+from kvorum_server.cluster_limits import limits_of
 from kvorum_server.kv.sessions.lease import TIMESTAMP_INTERVAL_MS
+from kvorum_server.node.status import backup_header
 from tests.archive_model.workload import ACCOUNTS, BALANCE
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG
 from tests.simulator.world.scheduler import MILLISECOND
@@ -34,6 +37,28 @@ def fingerprint(item):
     return value, item.create_revision, item.mod_revision, item.version, item.lease
 
 
+def lasting_fields(header):
+    """Return all fields of a backup header by name, except those that only describe the file."""
+    names = set(BackupHeader.DESCRIPTOR.fields_by_name) - {"created_ms", "version"}
+    # The order of these lists changes when a node reloads them.
+    header.users.users.sort(key=lambda user: user.name)
+    header.users.roles.sort(key=lambda role: role.name)
+    header.users.revoked_certificates.sort(key=lambda certificate: certificate.serial)
+    return {name: getattr(header, name) for name in names} | {"settings": dict(header.settings)}
+
+
+def catalog_of(node):
+    """Return the `lasting_fields` that a backup of `node` must have now."""
+    header = backup_header(node.manager, "")
+    header.settings.update(limits_of(node.manager.directory.catalog.config))
+    return lasting_fields(header)
+
+
+def lease_fields(lease):
+    """Return `lease` without its remaining time, the only field that changes."""
+    return lease._replace(remaining_ms=None)
+
+
 def merged(partitions):
     return {key: item for items in partitions.values() for key, item in items.items()}
 
@@ -53,7 +78,7 @@ def split_into_parts(partitions):
 
 @dataclass(frozen=True)
 class State:
-    """The fingerprints of one part's keys from `since_us`."""
+    """The fingerprints of one part's keys, or the fields of the catalog, from `since_us`."""
 
     since_us: int
     items: dict
@@ -75,7 +100,22 @@ class History:
         self._snapshots = []
         self._renewals = defaultdict(list)
         """The true times at which each lease got its first key or was renewed."""
-        site.after_turn = self._read_partitions
+        self.leases = defaultdict(set)
+        """The `lease_fields` of each id. A return to a disk snapshot can reuse an id."""
+        self._catalog_index = 0
+        self._catalogs = [State(0, {})]
+        site.after_turn = self._read_node
+
+    def _read_node(self):
+        self._read_partitions()
+        catalog = self._site.node.manager.directory.catalog
+        if catalog and (index := catalog.status().applied_index) > self._catalog_index:
+            self._catalog_index = index
+            self._record_catalog(catalog_of(self._site.node))
+
+    def _record_catalog(self, fields):
+        if fields != self._catalogs[-1].items:
+            self._catalogs.append(State(self._site.now_us, fields))
 
     def _read_partitions(self):
         manager = self._site.node.manager
@@ -86,7 +126,9 @@ class History:
             # A restarted node repeats earlier states while it replays its log.
             if (revision := replica.machine.status().revision) > known:
                 self._revisions[group] = revision
-                self._partitions[group] = _read(manager.view(group))
+                self._partitions[group], leases = read_partition(manager.view(group))
+                for lease in leases:
+                    self.leases[lease.lease].add(lease)
                 self._record()
                 for *_, lease in self._partitions[group].values():
                     if lease not in self._renewals:
@@ -115,10 +157,12 @@ class History:
         return any(start <= end_us and start_us <= end for start, end in self._outages)
 
     def snapshot(self):
-        return dict(self._revisions), dict(self._partitions)
+        catalog = self._catalogs[-1].items
+        return dict(self._revisions), dict(self._partitions), self._catalog_index, catalog
 
     def return_to(self, snapshot):
-        self._revisions, self._partitions = snapshot
+        self._revisions, self._partitions, self._catalog_index, catalog = snapshot
+        self._record_catalog(catalog)
         self._record()
 
     def add_snapshot(self, start_us):
@@ -166,6 +210,10 @@ class History:
         first = bisect_right(states, time_us, key=lambda one: one.since_us) - 1
         return [one.items for one in states[first:] if one.since_us <= end_us]
 
+    def catalogs_between(self, start_us, end_us):
+        first = bisect_right(self._catalogs, max(0, start_us), key=lambda one: one.since_us) - 1
+        return [one.items for one in self._catalogs[first:] if one.since_us <= end_us]
+
     def change_times(self):
         return sorted(one.since_us for states in self._states.values() for one in states[1:])
 
@@ -198,10 +246,15 @@ class History:
         return instants
 
 
-def _read(view):
+def read_partition(view):
+    """Return the fingerprints by key and the `lease_fields` of all leases, and close `view`."""
     try:
         records = list(view.items())
+        leases = list(view.leases(with_owners=True))
     finally:
         view.close()
     block = ItemsBlock("a partition", 0, len(records), b"".join(records))
-    return {item.key: fingerprint(item) for item in block.items()}
+    items = {item.key: fingerprint(item) for item in block.items()}
+    if not leases:
+        return items, []
+    return items, LeasesBlock("a partition", 0, len(leases), b"".join(leases)).leases()

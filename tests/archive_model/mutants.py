@@ -3,10 +3,15 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvorum._archive import changes
+from kvorum._archive import changes, leases, retention
 from kvorum._archive.change_feed import ChangeFeed
 from kvorum._archive.changes import SelectedChanges
+from kvorum._archive.lookup import Index
+from kvorum._archive.merge import Merge
 from kvorum._archive.tail import Tail
+from kvorum_proto.archive_pb2 import SegmentHeader
+from tests.archive_model.scenario import Scenario
+from tests.archive_model.transfers import Transfers
 
 
 def split_transactions(patch):
@@ -76,16 +81,64 @@ def take_previous_end_for_floor(patch):
     patch.setattr(Tail, "_set_revisions", set_revisions)
 
 
-class Mutant(NamedTuple):
-    """A bug, and a seed whose concurrent transfers fail with `violation` because of it.
+def delete_needed_base(patch):
+    """When a base expires, the next one is deleted too, although retained times need it."""
+    original = retention.oldest_needed
 
-    A change to the protocol or the transfers can change all runs. `python -m tests.archive_model
+    def oldest_needed(archive, keep_us, numbers):
+        oldest, newest = original(archive, keep_us, numbers), Index(archive, numbers).newest
+        return newest.base.first_segment if oldest > newest.oldest_segment else oldest
+
+    patch.setattr(retention, "oldest_needed", oldest_needed)
+
+
+def lose_raised_limits(patch):
+    """A restore has the limits of its base."""
+    original = Merge._header
+
+    def header(self, base, catalogs):
+        settings = dict(base.settings)
+        result = original(self, base, catalogs)
+        result.settings.update(settings)
+        return result
+
+    patch.setattr(Merge, "_header", header)
+
+
+def lose_lease_owners(patch):
+    """A restored lease has no owner."""
+    original = leases.encode_lease
+
+    def encode_lease(lease, ttl_ms, is_ending, is_private, owner, remaining_ms):
+        return original(lease, ttl_ms, is_ending, is_private, 0, remaining_ms)
+
+    patch.setattr(leases, "encode_lease", encode_lease)
+
+
+def skip_idle_revocation(patch):
+    """A change of the catalog alone does not cause a save."""
+    original = Tail.needs
+
+    def needs(self, header):
+        without_catalog = SegmentHeader()
+        without_catalog.CopyFrom(header)
+        without_catalog.ClearField("catalog")
+        return original(self, without_catalog)
+
+    patch.setattr(Tail, "needs", needs)
+
+
+class Mutant(NamedTuple):
+    """A bug, and a seed whose `scenario` fails with `violation` because of it.
+
+    A change to the protocol or the workload can change all runs. `python -m tests.archive_model
     --mutant NAME --minutes 1` then lists other seeds.
     """
 
     plant: Callable
     seed: int
     violation: str
+    scenario: type = Transfers
 
     @property
     def name(self):
@@ -100,4 +153,8 @@ MUTANTS = (
     Mutant(omit_last_round, 1, "splits a transaction"),
     Mutant(ignore_prepared_transactions, 0, "splits a transaction"),
     Mutant(take_previous_end_for_floor, 0, "has a later transaction"),
+    Mutant(delete_needed_base, 6, "is rejected needlessly", Scenario),
+    Mutant(lose_raised_limits, 1, "has wrong settings", Scenario),
+    Mutant(lose_lease_owners, 1, "has a wrong lease", Scenario),
+    Mutant(skip_idle_revocation, 1, "revocation in an idle cluster is not saved", Scenario),
 )

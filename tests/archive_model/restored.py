@@ -12,7 +12,8 @@ from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.offline.restore import Restore, restore
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.rocksdb import RocksEngine
-from tests.archive_model.history import fingerprint
+from tests.archive_model.contents import contents_of, header_of
+from tests.archive_model.history import catalog_of, fingerprint, lease_fields, read_partition
 from tests.archive_model.site import Site
 from tests.archive_model.workload import RECIPE_TTL, TTLS, stated_lease
 from tests.simulator.world.disk import SimulatedDisk
@@ -29,6 +30,9 @@ def check_restored_cluster(seed, state, directory, partitions, contents, recipes
     site.mount(_restore(state, directory))
 
     async def check(kv):
+        await kv.count()  # the TTLs start with the election
+        await kv.members()
+        _check_catalog_and_leases(site, state.file)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_check_keys(kv, *contents, random.Random(seed)))
             tasks.create_task(_check_recipes(kv, recipes))
@@ -65,13 +69,23 @@ def _restore(state, directory):
     return disk, engine
 
 
+def _check_catalog_and_leases(site, file):
+    header, catalog = header_of(file), catalog_of(site.node)
+    for name in header.keys() - {"cluster_id"}:
+        found, saved = catalog[name], header[name]
+        assert found == saved, f"the restored cluster has wrong {name}: {found} instead of {saved}"
+    for group, leases in contents_of(file)[1].items():
+        _, found = read_partition(site.node.manager.view(group))
+        # The other leases may have expired already. `_check_keys` checks that none is lost early.
+        assert set(found) <= set(map(lease_fields, leases.values())), "a restored lease differs"
+
+
 async def _check_keys(kv, items, leases, chance):
     """Check that each key stays for its remaining time or while it is renewed, and no longer."""
     items = {key: one for key, one in items.items() if not key.startswith(b"\0")}
     stated = {key: stated_lease(key, one[0]) for key, one in items.items()}
     granted = {items[key][-1]: one[1] for key, one in stated.items() if one and one[0] == "granted"}
     renewed = [lease for lease in granted if chance.random() < 0.7]
-    await kv.count()  # the TTLs start with the election
     loop = asyncio.get_running_loop()
     started = loop.time()
     while (age := loop.time() - started) < TTLS[-2] + 2 * EXPIRY_SECONDS:

@@ -1,6 +1,7 @@
 """Run one seed: archive a workload under faults, and check its restores and reverts."""
 
 import asyncio
+import math
 import random
 import re
 import tempfile
@@ -14,20 +15,35 @@ from kvorum._archive.lookup import NotCovered, open_archives
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import Damaged
+from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
 from kvorum_proto.levels import ARCHIVE_LEVEL, FEATURE_LEVEL
 from kvorum_proto.times import from_microseconds, to_microseconds
-from tests.archive_model.contents import contents_of
+from tests.archive_model.contents import contents_of, header_of
 from tests.archive_model.faults import Faults, Followers, UnreliableStore
-from tests.archive_model.history import History, merged, split_into_parts
+from tests.archive_model.history import (
+    COMMIT_US,
+    History,
+    catalog_of,
+    lease_fields,
+    merged,
+    split_into_parts,
+)
 from tests.archive_model.restored import check_restored_cluster
 from tests.archive_model.site import Site, seconds_text
 from tests.archive_model.transfers import Transfers
-from tests.archive_model.workload import SPREAD_SECONDS, Workload, stated_lease
+from tests.archive_model.workload import (
+    RECIPE_TTL,
+    SPREAD_SECONDS,
+    Administrator,
+    Workload,
+    stated_lease,
+)
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 TIMES = 40
-REVERTS = 2
 SETTLE_SECONDS = 25
+RETENTIONS = 4
+"""A run with a short retention lasts at least this many times as long, so that bases expire."""
 CAUSES = {NotCovered: "not covered", Damaged: "damaged", InvalidArchive: "ambiguous"}
 
 
@@ -62,6 +78,7 @@ class Scenario:
         self._history = History(site)
         self._store = UnreliableStore(self._root, site, self._fork(), chance.random() < 0.25)
         self._followers = Followers(site, self._store, self._keep, self._interval, self._note)
+        self._administrator = Administrator(random.Random(f"{seed} administrator"))
         self._counts = Counter()
         self.lines = [
             f"level {self._level}, {len(site.groups)} partitions, "
@@ -80,12 +97,7 @@ class Scenario:
             staging = Scenario(self._seed + 1, self._directory, b"staging")
             staging._site.run(staging._archive_without_faults)
         self._site.run(self._archive_and_revert)
-        self._report = inspect_archive(*open_archives(self._location), show_nothing)
-        for start_us, end_us in self._report.periods:
-            self.lines.append(f"restorable: {seconds_text(start_us)} to {seconds_text(end_us)}")
-        assert self._faults.has_damage or not self._report.problems, self._report.problems
-        for time_us in self._times() + self._faults.save_times:
-            self._check_time(time_us)
+        self._check_archive()
         self._check_latest()
         if has_neighbor:
             self._check_choice_of_cluster()
@@ -94,9 +106,9 @@ class Scenario:
 
     # --- The run ---
 
-    async def _start(self, kv):
+    async def _start(self):
         await asyncio.sleep(5)  # a log entry sets a low feature level
-        self._workload = Workload(self._site, kv, self._history, self._fork())
+        self._workload = Workload(self._site, self._history, self._fork(), self._administrator)
         await self._workload.prepare()
         self._followers.start()
         while not self._store.times("segments"):
@@ -112,15 +124,15 @@ class Scenario:
         self._end_us = self._site.now_us
         await self._followers.terminate()
 
-    async def _archive_without_faults(self, kv):
-        work = await self._start(kv)
+    async def _archive_without_faults(self, _kv):
+        work = await self._start()
         await asyncio.sleep(60)
         await self._stop(work)
 
-    async def _archive_and_revert(self, kv):
-        work = await self._start(kv)
+    async def _archive_and_revert(self, _kv):
+        work = await self._start()
         self._faults = Faults(
-            *(self._site, kv, self._history, self._workload, self._store, self._followers),
+            *(self._site, self._history, self._workload, self._store, self._followers),
             *(self._fork(), self._note),
         )
         await asyncio.gather(
@@ -129,9 +141,33 @@ class Scenario:
         )
         self._faults.restart_after_damage()
         await asyncio.sleep(SETTLE_SECONDS)
+        await self._check_idle_revocation()
+        if self._keep:
+            await self._outlast_retention()
+        await asyncio.sleep(SETTLE_SECONDS / 2)  # the latest state needs leases again
         await self._stop(work)
-        for time_us in self._chance.sample(self._times(), REVERTS):
-            await self._check_revert(kv, time_us)
+        times = self._times()
+        retained = [time_us for time_us in times if time_us >= self._kept_us]
+        for candidates in (times, retained or times):
+            await self._check_revert(self._chance.choice(candidates))
+
+    async def _outlast_retention(self):
+        """Check the times of the faults while they are retained, and then let them expire."""
+        async with self._workload.turn:
+            self._end_us = self._site.now_us
+            await self._followers.save_once()
+            self._check_archive()
+        while self._site.now_us < self._start_us + RETENTIONS * self._keep * SECOND:
+            await asyncio.sleep(self._keep / 3)
+            # A base that expires too early is missed only until its times have expired too.
+            if self._start_us <= self._kept_us <= self._store.saves()[-1].shown_us:
+                self._inspect()
+                self._check_time(self._kept_us)
+
+    @property
+    def _kept_us(self):
+        """The start of the retention period."""
+        return self._site.now_us - (self._keep or 30 * 86_400) * SECOND
 
     def _times(self):
         """Return random times. Most are close to a change or to a clock error."""
@@ -145,6 +181,31 @@ class Scenario:
         return sorted(times + chance.sample(doubtful, min(len(doubtful), TIMES // 2)))
 
     # --- The checks ---
+
+    def _inspect(self):
+        self._report = inspect_archive(*open_archives(self._location), show_nothing)
+        for start_us, end_us in self._report.periods:
+            self.lines.append(f"restorable: {seconds_text(start_us)} to {seconds_text(end_us)}")
+        assert self._faults.has_damage or not self._report.problems, self._report.problems
+
+    def _check_archive(self):
+        self._inspect()
+        oldest_us = max(self._start_us, self._kept_us)
+        for time_us in (oldest_us, *self._times(), *self._faults.save_times):
+            self._check_time(time_us)
+
+    async def _check_idle_revocation(self):
+        """Check that a running follower saves a revocation although no key changes."""
+        save_seconds = 2 * self._interval + 1  # a change is restorable after two saves
+        async with self._workload.turn:
+            await self._workload.end_leases()
+            await asyncio.sleep(RECIPE_TTL + save_seconds)
+            self._note("revocation in an idle cluster")
+            await self._administrator.revoke_certificate(self._site.kv)
+            await asyncio.sleep(save_seconds)
+            with archived_state(self._location, None, lambda _: None) as state:
+                is_saved = header_of(state.file) == catalog_of(self._site.node)
+            assert is_saved, "the revocation in an idle cluster is not saved"
 
     def _check_time(self, time_us):
         try:
@@ -200,6 +261,7 @@ class Scenario:
         warnings = []
         to = time_us and from_microseconds(time_us)
         with archived_state(location, to, warnings.append) as state:
+            header = header_of(state.file)
             items, leases = contents_of(state.file)
         what = f"the restore of {seconds_text(time_us) if time_us else 'the latest state'}"
         assert instants, f"{what} has chosen between two clusters"
@@ -210,6 +272,7 @@ class Scenario:
             if all(found in self._history.states_at(part, at) for part, found in parts.items())
         ]
         assert matching, f"{what} has wrong keys: {self._differences(parts, instants[0])}"
+        self._check_header(what, header, matching)
         may_have_full_ttl = self._level == ARCHIVE_LEVEL
         for warning in warnings:
             if "the archive lacks" in warning and self._level == ARCHIVE_LEVEL:
@@ -222,10 +285,46 @@ class Scenario:
                 is_true = "previous full backup" in warning and self._faults.has_damage
                 assert is_true, f"{what} warns: {warning}"
         _check_leases(what, items, leases)
+        for partition in leases.values():
+            for lease in partition.values():
+                self._check_lease_fields(what, lease)
         for lease in merged(leases).values():
             if lease.is_private and (lease.remaining_ms or not may_have_full_ttl):
                 self._check_remaining_time(what, lease, matching)
         return merged(items), merged(leases)
+
+    def _check_header(self, what, header, instants):
+        for name, found in sorted(header.items()):
+            allowed = [
+                catalog.get(name)
+                for at in instants
+                for catalog in self._history.catalogs_between(*self._header_period(name, at))
+            ]
+            assert found in allowed, f"{what} has wrong {name}: {found} instead of {allowed[0]}"
+
+    def _header_period(self, name, time_us):
+        """Return the true times from which a restore of `time_us` may take the field `name`.
+
+        The users are those of the previous save, and the other fields are those of the next one.
+        """
+        saves = self._store.saves()
+        earlier = [save for save in saves if save.created_us <= time_us]
+        later = [save.created_us for save in saves[len(earlier) :]]
+        # A save reads the catalog after the previous save was stored, and before it is stored.
+        start_us = earlier[-2].created_us if len(earlier) > 1 else 0
+        end_us = later[1] if len(later) > 1 else math.inf
+        if self._faults.was_leader_clock_set or self._history.has_outage(start_us, time_us):
+            return start_us, end_us
+        if name == "users":
+            return earlier[-1].shown_us if earlier else 0, time_us + COMMIT_US
+        return time_us, end_us
+
+    def _check_lease_fields(self, what, lease):
+        # The history of this level omits ended leases. Those of locks and jobs need no warning.
+        if self._level == ARCHIVE_LEVEL and lease.lease >= MANAGED_LEASE_MIN and lease.is_ending:
+            return
+        known = self._history.leases[lease.lease]
+        assert lease_fields(lease) in known, f"{what} has a wrong lease: {lease} instead of {known}"
 
     def _check_remaining_time(self, what, lease, instants):
         age_us = (lease.ttl_ms - (lease.remaining_ms or lease.ttl_ms)) * MILLISECOND
@@ -254,14 +353,13 @@ class Scenario:
         is_listed = any(start <= time_us <= end for start, end in self._report.periods)
         is_ambiguous = isinstance(error, InvalidArchive)
         assert is_ambiguous or not is_listed, f"{what}, although inspect lists it: {error}"
-        kept_us = self._site.now_us - (self._keep or 30 * 86_400) * SECOND
         may_recur = is_ambiguous and self._faults.was_leader_clock_set
-        is_expired = time_us < kept_us and (isinstance(error, NotCovered) or may_recur)
+        is_expired = time_us < self._kept_us and (isinstance(error, NotCovered) or may_recur)
         assert is_expired or self._faults.excuses(error, time_us), f"{what} needlessly: {error}"
         cause = next(name for kind, name in CAUSES.items() if isinstance(error, kind))
         self._counts[f"restores: rejected, {cause}"] += 1
 
-    async def _check_revert(self, kv, time_us):
+    async def _check_revert(self, time_us):
         """Check that a revert returns the permanent keys to the state that a restore has."""
         to = from_microseconds(time_us)
         try:
@@ -272,7 +370,7 @@ class Scenario:
         before = self._history.current()
         try:
             with catch_warnings(action="ignore"):  # the restore's warnings are checked below
-                await kv.revert(everything=True, from_backup=self._location, to=to)
+                await self._site.kv.revert(everything=True, from_backup=self._location, to=to)
         except ArchiveError:
             assert groups is None, f"only a revert rejects {seconds_text(time_us)}"
             return
@@ -290,7 +388,7 @@ class Scenario:
 
     def _check_restored_cluster(self):
         def is_certain(time_us):
-            return self._instants(time_us) == [time_us] and time_us <= self._end_us
+            return self._instants(time_us) == [time_us] and self._kept_us <= time_us <= self._end_us
 
         pauses = [one for one in self._workload.pauses if is_certain(one[0])]
         for time_us, recipes in self._chance.sample(pauses, min(len(pauses), 5)):

@@ -6,7 +6,7 @@ them in virtual time. The node, the SDK and the archive run unchanged.
 
 import asyncio
 import random
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -21,6 +21,7 @@ from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.node.status import backup_header, group_status
+from tests.simulator.clients.process import CheckedRollbackGuard
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, ProcessCluster
 from tests.simulator.scenarios.scripted_cluster import scripted_options
 from tests.simulator.world.scheduler import SECOND
@@ -41,7 +42,9 @@ class Site:
     """
 
     def __init__(self, seed, partitions, level=0, name=b"production", nodes=1):
-        config = replace(QUIET_CONFIG, initial_level=level)
+        # Auth requires the TLS options. The simulator never opens these files.
+        tls = {"tls_certificate": "node.pem", "tls_key": "key", "tls_ca": "ca"}
+        config = replace(QUIET_CONFIG, initial_level=level, **tls)
         options = scripted_options(nodes=nodes, config=config, partitions=partitions)
         self._setup = ProcessCluster(seed, options)
         self._cluster = self._setup.cluster
@@ -54,7 +57,8 @@ class Site:
         # The simulator's checkers would report a return to a disk snapshot as a lost write.
         self.node.is_copy = nodes == 1
         self._cluster.turn_finished = lambda *_: self.after_turn()
-        self._clients = []
+        self.kv = None
+        """The client of the program that `run` runs."""
         self.after_turn = lambda: None
         self.leader_error = 0
         self.follower_error = 0
@@ -71,6 +75,7 @@ class Site:
         results = []
 
         async def main(kv):
+            self.kv = kv
             results.append(await program(kv))
 
         scheduler = self._setup.scheduler
@@ -91,9 +96,8 @@ class Site:
         """Run `program(kv)` in a new process, and return the process."""
 
         async def main(process):
-            async with _Client(process, self._dial) as kv:
-                self._clients.append(kv)
-                await program(kv)
+            async with AsyncExitStack() as clients:
+                await program(await _Client(process, self._dial, clients).opened())
 
         process = self._setup.enter(main)
         process.start()
@@ -128,13 +132,10 @@ class Site:
         return self.node.disk.copy(chance), self.node.engine.copy(chance)
 
     def mount(self, snapshot):
-        """Replace the disk of the stopped node."""
+        """Replace the disk of the stopped node. Existing clients may then raise WrongCluster."""
         self.node.disk, self.node.engine = snapshot
-        # The node will reuse session ids, so an operator must restart the clients. Here they only
-        # lose their sessions, because a running archiver must also notice the lost changes.
-        for kv in self._clients:
-            for route, _ in kv._caller.dispatcher.open_sessions():
-                route.session = None
+        for process in self._setup.processes:
+            process.may_see_rollback = True
 
     async def _dial(self, address, method):
         await asyncio.sleep(0.001)
@@ -169,7 +170,10 @@ class Site:
 
 
 class _Client(AsyncClient):
-    def __init__(self, process, dial):
+    """A client of `process`, which the exit stack `clients` closes."""
+
+    def __init__(self, process, dial, clients):
+        self._arguments = process, dial, clients
         self._environment = Environment(
             connect=process.connect,
             dial=dial,
@@ -178,6 +182,15 @@ class _Client(AsyncClient):
             process=lambda: "simulated process",
         )
         super().__init__(list(process.nodes), timeout=30)
+        self._caller.dispatcher.rollbacks = CheckedRollbackGuard(process)
+
+    async def opened(self):
+        *_, clients = self._arguments
+        return await clients.enter_async_context(self)
+
+    async def successor(self):
+        """Return the new client that this process would have after a restart."""
+        return await _Client(*self._arguments).opened()
 
 
 class _Call:

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 
 from kvorum import LeaseNotFound
+from kvorum_server.auth.accounts import CAPABILITIES
+from tests.simulator.world.client_links import USER
 
 ACCOUNTS = [f"account/{number}" for number in range(6)]
 BALANCE = 100
@@ -38,14 +40,54 @@ def stated_lease(key, value):
     return (kind.decode(), int(rest.split()[0])) if kind in (b"ttl", b"granted") else None
 
 
+class Administrator:
+    """Changes the users, roles, revoked certificates and limits."""
+
+    def __init__(self, chance):
+        self._chance = chance
+        self._numbers = count(1)
+
+    async def prepare(self, kv):
+        """Usually enable auth, so that leases have an owner."""
+        if self._chance.random() < 0.75:
+            await kv.add_role("all")
+            await kv.grant("all", prefix="", read=True, write=True, capabilities=CAPABILITIES)
+            await kv.add_user(USER.name, roles=["all"])
+            await kv.enable_auth()
+
+    async def act_sometimes(self, kv):
+        if self._chance.random() < 0.15:
+            actions = self._toggle_user, self._add_role, self.revoke_certificate, self._raise_limit
+            await self._chance.choice(actions)(kv)
+
+    async def revoke_certificate(self, kv):
+        await kv.revoke_certificate(f"{next(self._numbers):04x}")
+
+    async def _toggle_user(self, kv):
+        name = f"user{self._chance.randrange(3)}"
+        if any(user.name == name for user in (await kv.accounts()).users):
+            await kv.remove_user(name)
+        else:
+            await kv.add_user(name)
+
+    async def _add_role(self, kv):
+        name = f"role{next(self._numbers)}"
+        await kv.add_role(name)
+        await kv.grant(name, prefix=name, read=True)
+
+    async def _raise_limit(self, kv):
+        name = self._chance.choice(("leases_max", "sessions_max"))
+        await kv.raise_limits({name: 1_000_000 + next(self._numbers)})
+
+
 class Workload:
     """Runs one operation at a time. A fault that stops the node first acquires `turn`."""
 
-    def __init__(self, site, kv, history, chance):
+    def __init__(self, site, history, chance, administrator):
         self._site = site
-        self._kv = kv
         self._history = history
         self._chance = chance
+        self._administrator = administrator
         self._numbers = count()
         self._granted = {}
         self._sizes = (3000, 70_000) if chance.random() < 0.9 else (900_000,)
@@ -55,7 +97,12 @@ class Workload:
         self.pauses = []
         """The true times between two operations, each with the `recipes` at that time."""
 
+    @property
+    def _kv(self):
+        return self._site.kv  # a return to a disk snapshot replaces the client
+
     async def prepare(self):
+        await self._administrator.prepare(self._kv)
         async with self._kv.transaction() as transaction:
             for account in ACCOUNTS:
                 transaction.put(account, str(BALANCE))
@@ -77,6 +124,7 @@ class Workload:
         while True:
             async with self.turn:
                 await chance.choices(operations, weights)[0]()
+                await self._administrator.act_sometimes(self._kv)
                 await asyncio.sleep(0.05)
                 self.pauses.append((self._site.now_us, self.recipes))
                 await asyncio.sleep(0.05)

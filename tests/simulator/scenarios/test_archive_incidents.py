@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvorum import InvalidRequest
+from kvorum import InvalidRequest, WrongCluster
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.lookup import NotCovered, only_archive
 from kvorum._archive.segment_file import SegmentWriter
@@ -40,12 +40,19 @@ async def save(site):
     await asyncio.sleep(2)
 
 
-async def restart(cluster, snapshot=None):
+async def restart(cluster):
     cluster.kill_node()
     await asyncio.sleep(1)
-    if snapshot:
-        cluster.mount(snapshot)
     cluster.start_node()
+
+
+async def return_to(snapshot, cluster, site):
+    """Restart the node from `snapshot`, and give `site` a new client. Followers keep theirs."""
+    cluster.kill_node()
+    await asyncio.sleep(1)
+    cluster.mount(snapshot)
+    cluster.start_node()
+    site.kv = await site.kv.successor()
 
 
 async def compact(kv):
@@ -103,7 +110,7 @@ def test_disk_snapshot_whose_last_change_is_compacted_leaves_a_gap(run):
         snapshot = cluster.snapshot()
         await site.kv.put("lost", "")
         await save(site)
-        await restart(cluster, snapshot)
+        await return_to(snapshot, cluster, site)
         await site.kv.put("new", "")
         await compact(site.kv)
         await save(site)
@@ -161,7 +168,7 @@ def test_archive_without_digests_has_a_gap_only_after_a_disk_snapshot(run, has_s
             header.groups[0].ClearField(field)
         with path.open("wb") as file:
             SegmentWriter(file, header).finish()
-        await restart(cluster, snapshot if has_snapshot else None)
+        await (return_to(snapshot, cluster, site) if has_snapshot else restart(cluster))
         await site.kv.put("k", "2")
         await save(site)
         assert (len(site.report().periods), site.value()) == (1 + has_snapshot, b"2")
@@ -186,11 +193,28 @@ def test_disk_snapshot_after_unsaved_idle_time_leaves_a_gap(run):
         snapshot = cluster.snapshot()
         await site.write(follower, "lost")
         await follow_idle(site, follower, 60)
-        await restart(cluster, snapshot)
+        await return_to(snapshot, cluster, site)
         await site.kv.put("new", "")
         await compact(site.kv)
         await follower.step()
         assert (len(site.report().periods), site.value()) == (2, b"0")
+
+    run(program)
+
+
+def test_follower_that_exits_after_a_disk_snapshot_saves_the_idle_time(run):
+    async def program(cluster, site):
+        snapshot = cluster.snapshot()
+        follower = await site.follower()
+        await site.write(follower, "lost")
+        await follow_idle(site, follower, 60)
+        moment = cluster.now_us - 1_000_000
+        await return_to(snapshot, cluster, site)
+        with pytest.raises(WrongCluster, match="went back"):
+            await follower.step()
+        await save(site)
+        assert len(site.report().periods) == 2
+        assert (site.value(moment), site.value()) == (b"lost", b"0")
 
     run(program)
 
@@ -216,7 +240,7 @@ def test_key_that_follows_a_harmless_disk_snapshot_has_its_remaining_ttl(run):
         snapshot = cluster.snapshot()
         await asyncio.sleep(300)
         await save(site)
-        await restart(cluster, snapshot)
+        await return_to(snapshot, cluster, site)
         await site.kv.put("k", "1", ttl=100)
         moment = cluster.now_us + 1_000_000
         await save(site)
@@ -251,7 +275,7 @@ def test_idle_time_before_a_gap_is_restorable(run, cause):
         await follow_idle(site, follower, 60)
         moment = cluster.now_us - 1_000_000
         if cause == "disk snapshot":
-            await restart(cluster, snapshot)
+            await return_to(snapshot, cluster, site)
         cluster.set_leader_error(30 if cause in ("step", "misdated write") else 0)
         await site.kv.put("k", "2")
         if cause == "misdated write":
@@ -273,7 +297,7 @@ def test_time_that_a_measured_step_has_skipped_is_not_ambiguous(run, has_snapsho
         await site.write(follower, "1")
         await follow_idle(site, follower, 60)
         if has_snapshot:
-            await restart(cluster, snapshot)
+            await return_to(snapshot, cluster, site)
         for error in (30, 0):
             cluster.set_leader_error(error)
             await site.write(follower, "2")
@@ -330,7 +354,7 @@ def test_misdated_write_after_a_harmless_disk_snapshot_leaves_a_gap(run):
         snapshot = cluster.snapshot()
         await asyncio.sleep(300)
         await save(site)
-        await restart(cluster, snapshot)
+        await return_to(snapshot, cluster, site)
         cluster.set_leader_error(5)
         await site.kv.put("k", "1")
         moment = cluster.now_us + 1_000_000

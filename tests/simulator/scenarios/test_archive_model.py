@@ -4,7 +4,6 @@ import pytest
 
 from tests.archive_model.mutants import MUTANTS
 from tests.archive_model.scenario import check_scenario, check_seed
-from tests.archive_model.transfers import Transfers
 
 
 @pytest.mark.parametrize("seed", [*range(8), 94050, 95063])
@@ -14,7 +13,8 @@ def test_restores_and_reverts_match_the_model(seed):
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.rotated(after=7)
 def test_model_detects_mutant(mutant, monkeypatch):
     mutant.plant(monkeypatch)
     with pytest.raises(AssertionError, match=mutant.violation):
-        check_scenario(Transfers, mutant.seed)
+        check_scenario(mutant.scenario, mutant.seed)
