@@ -32,6 +32,10 @@ async def deploy(site: Site) -> None:
 async def roll_back_and_upgrade(site: Site) -> None:
     """Install the previous release on one node at a time, and then the current one."""
     upgrade = Section("upgrades.md", "Rolling upgrade")
+    if site.is_restored:
+        option = Section("upgrades.md", "Rollback").command("^initial_cluster$")
+        for machine in site.machines:
+            machine.configure(**{option: None})
     await _install(site, installed(RELEASES[-1]))
     async with site.client() as kv:
         status = await kv.cluster_status()

@@ -92,6 +92,7 @@ async def _restore(site: Site, source: Path, options: str = "") -> str:
             await site.sh(section.command("^rm "), machine)
     for machine in site.machines:
         machine.start()
+    site.is_restored = True
     await site.healthy()
     await site.sh(section.command("kvorum status"))
     await site.sh(section.command("kvorum verify"))

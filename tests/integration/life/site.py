@@ -35,6 +35,7 @@ class Site:
         self.machines: list[Machine] = []
         """The machines of the current members."""
         self.application = Application(self.tls(APPLICATION))
+        self.is_restored = False
         self._all_machines: list[Machine] = []
 
     @property
