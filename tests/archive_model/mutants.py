@@ -148,10 +148,10 @@ class Mutant(NamedTuple):
 MUTANTS = (
     Mutant(split_transactions, 0, "splits a transaction"),
     Mutant(drop_rest_of_transaction, 0, "splits a transaction"),
-    Mutant(drop_acknowledged_transaction, 2, "lacks an acknowledged transaction"),
+    Mutant(drop_acknowledged_transaction, 6, "lacks an acknowledged transaction"),
     Mutant(drop_dependency, 1, "splits a transaction"),
     Mutant(omit_last_round, 1, "splits a transaction"),
-    Mutant(ignore_prepared_transactions, 0, "splits a transaction"),
+    Mutant(ignore_prepared_transactions, 2, "splits a transaction"),
     Mutant(take_previous_end_for_floor, 0, "has a later transaction"),
     Mutant(delete_needed_base, 6, "is rejected needlessly", Scenario),
     Mutant(lose_raised_limits, 1, "has wrong settings", Scenario),
