@@ -12,6 +12,7 @@ PROCEDURES = {
     for procedure in (
         membership.add_node,
         membership.remove_node,
+        membership.grow_to_five,
         membership.replace_node,
         membership.replace_disk,
         membership.abandon_replacement,
@@ -23,6 +24,7 @@ PROCEDURES = {
         restores.restore_to_time,
         restores.change_partitions,
         recoveries.recover_quorum,
+        recoveries.recover_without_logs,
         recoveries.return_to_snapshots,
     )
 }

@@ -65,6 +65,13 @@ class Machine(NodeProcess):
         self.signal(signal.SIGTERM)
         assert await asyncio.to_thread(self.wait) == 0
 
+    def corrupt_log(self) -> None:
+        """Flip a bit in the middle of the oldest log file of the stopped node."""
+        path = min((self.data / "log").glob("*.wal"))
+        content = bytearray(path.read_bytes())
+        content[len(content.rstrip(b"\0")) // 2] ^= 1
+        path.write_bytes(content)
+
     def lose_disk(self) -> None:
         """Kill the node and delete its data directory."""
         self.end()

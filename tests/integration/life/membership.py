@@ -35,6 +35,20 @@ async def remove_node(site: Site) -> None:
     await _revoke(site, old)
 
 
+async def grow_to_five(site: Site) -> None:
+    """Add nodes, tolerate two failures as ``doctor`` advises, and return to three replicas."""
+    size = len(site.machines)
+    while len(site.machines) < 5:
+        await add_node(site)
+    remedy = await site.remedy_for("add no fault tolerance")
+    await site.sh(re.fullmatch("run '(.*)'", remedy)[1])
+    await site.healthy(failures=2)
+    section = Section("cluster.md", "Change the number of replicas")
+    await site.sh(section.command("cluster replicas", {"5": 3}))
+    while len(site.machines) > size:
+        await remove_node(site)
+
+
 async def replace_node(site: Site) -> None:
     """Replace a failed machine with one that has another name and address."""
     old, new = site.chance.choice(site.machines), await site.new_machine()

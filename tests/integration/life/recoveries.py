@@ -27,13 +27,37 @@ async def recover_quorum(site: Site) -> None:
 
     for machine in survivors:
         await machine.stop()
-    for machine in survivors:
-        report = await site.sh(section.command("server verify", {"DIRECTORY": machine.data}))
     first, *others = survivors
+    report = await site.sh(section.command("server verify", {"DIRECTORY": first.data}))
     command = section.command("server recover", {"DIRECTORY": first.data})
     await site.sh(f"{command} {_also(others)} --yes {_cluster_id(report)}")
     await _rebuild_around(site, first)
     await site.resume((before, after))
+
+
+async def recover_without_logs(site: Site) -> None:
+    """Start all nodes with corrupt logs, and follow the section that ``doctor`` names."""
+    await site.application.stop()
+    for machine in site.machines:
+        await machine.stop()
+        machine.corrupt_log()
+    first, *others = site.chance.sample(site.machines, len(site.machines))
+    verify = Section("repair.md", "Verifying a data directory").command("server verify")
+    report = await site.sh(f"{verify.partition('DIRECTORY')[0]} {first.data}", codes=[1])
+
+    for machine in site.machines:
+        machine.start()
+    remedy = await site.remedy_for("log quarantined")
+    section = Section("repair.md", re.search("see '(.*)' in docs/operate/repair.md", remedy)[1])
+    for machine in site.machines:
+        await machine.stop()
+    examples = {"n1": first.data, "quarantine-N": "quarantine-1"}
+    await site.sh(section.command("^mv n1 n1.old", examples))
+    command = section.command("server recover", {"n1": first.data})
+    await site.sh(f"{command} {_also(others)} --yes {_cluster_id(report)} --accept-loss")
+    shutil.rmtree(first.data.with_name("data.old"))
+    await _rebuild_around(site, first)
+    await site.resume()
 
 
 async def return_to_snapshots(site: Site) -> None:

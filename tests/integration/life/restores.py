@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from tests.integration.life.manual import Section
-from tests.integration.life.site import Site
+from tests.integration.life.site import ADMINISTRATOR, Site
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, eventually
 from tests.kit.fork_server import KVORUM
 
@@ -47,17 +47,23 @@ async def change_partitions(site: Site) -> None:
 
 
 async def restore_to_time(site: Site) -> None:
-    """Restore an archive to a time before some users were removed, and remove them again."""
+    """Restore an archive to a time before some changes of access, and repeat the changes."""
     archive = site.directory / "archive"
+    predates_auth = site.chance.random() < 0.5
     async with site.client() as kv:
         for user in LEAVERS:
             await kv.add_user(user, roles=["application"])
+        if predates_auth:
+            await site.sh("kvorum auth disable")
+            await kv.remove_user(ADMINISTRATOR)
         async with _following(site, archive):
             await _wait_for_archive(site, archive, datetime.now(UTC))
             before, time = site.application.progress, datetime.now(UTC)
             await site.application.advance()
             for user in LEAVERS:
                 await kv.remove_user(user)
+            if predates_auth:
+                await site.sh(Section("deploy.md", "systemd").command("auth enable"))
             accounts = await kv.accounts()
             await _wait_for_archive(site, archive, datetime.now(UTC))
     await site.application.stop()
@@ -68,7 +74,8 @@ async def restore_to_time(site: Site) -> None:
     for printed in re.findall(r"^  (kvorum .*)", output, re.MULTILINE):
         await site.sh(printed)
     async with site.client() as kv:
-        assert (await kv.accounts()).users == accounts.users
+        repeated = await kv.accounts()
+    assert (repeated.enabled, repeated.users) == (True, accounts.users)
     shutil.rmtree(archive)
     await site.resume((before, before))
 

@@ -111,8 +111,8 @@ class Site:
         self.copy(["ca.pem", f"{machine.name}.pem", f"{machine.name}.key"], machine.etc)
         return machine
 
-    async def healthy(self) -> None:
-        """Wait until exactly `machines` are members, and all have caught up."""
+    async def healthy(self, failures: int = 1) -> None:
+        """Wait until exactly `machines` are members, and tolerate `failures` if there are three."""
         names = sorted(machine.name for machine in self.machines)
 
         async def is_healthy() -> bool:
@@ -130,7 +130,7 @@ class Site:
                 and not membership.expected
                 and sorted(member.name for member in membership.members) == names
                 and all(group.leader for node in status.nodes for group in node.groups)
-                and fault_tolerance_of(status).failures == (1 if len(names) >= 3 else 0)
+                and fault_tolerance_of(status).failures == (failures if len(names) >= 3 else 0)
             )
 
         async with self.client() as kv:
@@ -162,6 +162,19 @@ class Site:
                 await self.sh(stuck.command("locks break", {"NAME": LOCK, "TOKEN": lock["token"]}))
         await self.application.start(self.endpoints, between)
         await self.save_backup()
+
+    async def remedy_for(self, finding: str) -> str:
+        """Wait until ``doctor`` reports a problem with `finding`, and return its remedy."""
+        remedies: list[str] = []
+
+        async def is_reported() -> bool:
+            output = await self.sh("kvorum -o json doctor", codes=range(256))
+            problems = json.loads(output)["problems"] if output.startswith("{") else []
+            remedies.extend(one["remedy"] for one in problems if finding in one["text"])
+            return bool(remedies)
+
+        await eventually(is_reported, f"doctor reports {finding!r}; see operator.log")
+        return remedies[0]
 
     async def check_doctor(self) -> None:
         """Wait until ``doctor`` reports no problem of the cluster."""
