@@ -32,6 +32,7 @@ async def deploy(site: Site) -> None:
 async def roll_back_and_upgrade(site: Site) -> None:
     """Install the previous release on one node at a time, and then the current one."""
     upgrade = Section("upgrades.md", "Rolling upgrade")
+    settings = [machine.settings for machine in site.machines]
     if site.is_restored:
         option = Section("upgrades.md", "Rollback").command("^initial_cluster$")
         for machine in site.machines:
@@ -44,6 +45,8 @@ async def roll_back_and_upgrade(site: Site) -> None:
     await site.sh(upgrade.command("backup save"))
     (site.directory / "before.kvb").unlink()
     await site.sh(upgrade.command("kvorum status"))
+    for machine, earlier in zip(site.machines, settings, strict=True):
+        machine.configure(**earlier)
     await _install(site, None)
 
 
