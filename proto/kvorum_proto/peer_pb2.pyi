@@ -64,14 +64,16 @@ class PeerHello(_message.Message):
     def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: bool = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: bool = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: bool = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ...) -> None: ...
 
 class CommittedEntry(_message.Message):
-    __slots__ = ("group", "index", "term")
+    __slots__ = ("group", "index", "term", "stamp")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
+    STAMP_FIELD_NUMBER: _ClassVar[int]
     group: int
     index: int
     term: int
-    def __init__(self, group: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
+    stamp: int
+    def __init__(self, group: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., stamp: _Optional[int] = ...) -> None: ...
 
 class LogPosition(_message.Message):
     __slots__ = ("segment", "offset")

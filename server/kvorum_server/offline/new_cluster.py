@@ -457,7 +457,7 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
     ]
     return "\n".join(
         [
-            f"!!! This creates a NEW cluster on {own}, with only the data that {own} holds. !!!",
+            f"!!! This creates a NEW cluster on {own}, from only the named directories. !!!",
             "",
             f"old cluster: {old.cluster_id.hex()}",
             f"its other nodes: {other_names}",
@@ -484,8 +484,8 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
             "They can rejoin only with empty directories, through 'kvorum member add'.",
             "",
             "Clients that know the old cluster id are rejected until they are restarted.",
-            "Do this only if a majority is lost PERMANENTLY. If their disks exist, restart those "
-            "nodes.",
+            "Do this only if a majority is lost PERMANENTLY, or all nodes have returned to disk",
+            "snapshots. If the other nodes still have their current disks, restart them instead.",
         ]
     )
 

@@ -97,7 +97,8 @@ def _parse_arguments(arguments: Sequence[str]) -> Namespace:
     what.add_argument(
         "--force-new-cluster",
         action="store_true",
-        help="Create a new cluster from this node's data, after a majority is lost PERMANENTLY.",
+        help="Create a new cluster from this node's data, after a majority is lost PERMANENTLY or "
+        "all nodes have returned to disk snapshots.",
     )
     options.add_argument(
         "--yes",

@@ -24,6 +24,7 @@ from kvorum_server.offline.key_names import commands_of, key_names
 from kvorum_server.offline.key_rebuild import rebuild_keys, rebuild_ttls
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
 from kvorum_server.offline.log_rebuild import usable_log
+from kvorum_server.offline.newest_log import newest_directory, recency
 from kvorum_server.offline.partial_state import PartialState, Row, touches
 from kvorum_server.offline.replay import rows_at
 from kvorum_server.offline.report import Findings
@@ -108,18 +109,20 @@ def salvaged(
     """Assemble the states of the stopped node in `data`, whose log is `check`.
 
     The replicas of `check` then describe the salvaged states. Raise ToolError if a donor is
-    unusable, or if no valid state results for one of the node's own replicas.
+    unusable or has another history, or if no valid state results for one of the node's own
+    replicas.
     """
     with ExitStack() as stack:
         unopened: list[str] = []
         copies = _copies_in(data, check, stack, unopened)
-        logs = list(check.replicas.values())
+        checks = {data: check}
         for donor in dict.fromkeys(path.resolve() for path in donors):
             if donor == data.resolve():
                 continue  # already locked and read
             for directory, log in _donor_logs(donor, bootstrap, stack).items():
                 copies += _copies_in(directory, log, stack, unopened)
-                logs += log.replicas.values()
+                checks[directory] = log
+        logs_by_group = _logs_by_group(checks)
         staging = data / _STAGING_DIRECTORY
         if staging.exists():  # left by a killed salvage, because `data` is locked
             shutil.rmtree(staging)
@@ -127,9 +130,9 @@ def salvaged(
         stack.callback(shutil.rmtree, staging)
         engine = stack.enter_context(closing(RocksEngine(staging, Config())))
         salvage = Salvage(data, check, bootstrap, engine, unopened)
-        for group in sorted({log.group for log in logs}):
-            group_logs = [log for log in logs if log.group == group]
-            newest = _with_earlier_entries(max(group_logs, key=_recency), group_logs)
+        for group, logs in logs_by_group.items():
+            group_logs = list(logs.values())
+            newest = _with_earlier_entries(logs[newest_directory(logs)], group_logs)
             group_copies = [
                 replace(copy, replica=_with_earlier_entries(copy.replica, group_logs))
                 for copy in copies
@@ -176,12 +179,12 @@ def _donor_logs(donor: Path, bootstrap: Bootstrap, stack: ExitStack) -> dict[Pat
     return logs
 
 
-def _recency(log: RecoveredReplica) -> tuple[int, int]:
-    """Return the last term and index. The log with the highest result has every committed entry of
-    the other logs.
-    """
-    last = last_entry(log)
-    return last.term, last.index
+def _logs_by_group(checks: dict[Path, LogCheck]) -> dict[GroupId, dict[Path, RecoveredReplica]]:
+    logs: dict[GroupId, dict[Path, RecoveredReplica]] = {}
+    for directory, check in checks.items():
+        for group, replica in check.replicas.items():
+            logs.setdefault(group, {})[directory] = replica
+    return dict(sorted(logs.items()))
 
 
 def _with_earlier_entries(log: RecoveredReplica, logs: list[RecoveredReplica]) -> RecoveredReplica:
@@ -282,7 +285,7 @@ class Salvage:
         else:
             meta, is_whole = self._assemble(replica, newest, copies)
         rebuilt = self._adopt(replica, meta)
-        if _recency(newest) > _recency(rebuilt):
+        if recency(newest) > recency(rebuilt):
             rebuilt = self._extend(rebuilt, meta, newest)
         if not is_whole:
             self._report_replayed_keys(rebuilt)

@@ -117,11 +117,15 @@ class LocalNode:
             accepts_plaintext=self.accepts_plaintext,
             log_end=LogPosition(segment=self.log_end[0], offset=self.log_end[1]),
             recovered_end=LogPosition(segment=self.recovered_end[0], offset=self.recovered_end[1]),
-            committed=[
-                CommittedEntry(group=group, index=core.commit, term=core.log.term_of(core.commit))
-                for group, core in self.cores.items()
-            ],
+            committed=[_last_committed(group, core) for group, core in self.cores.items()],
         )
+
+
+def _last_committed(group: int, core: ConsensusCore) -> CommittedEntry:
+    index = core.commit
+    return CommittedEntry(
+        group=group, index=index, term=core.log.term_of(index), stamp=core.log.stamp_of(index)
+    )
 
 
 def position(message: LogPosition) -> tuple[int, int]:
@@ -296,7 +300,7 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
 def _check_histories(own: LocalNode, other: PeerHello) -> None:
     for entry in other.committed:
         core = own.cores.get(entry.group)
-        if core is not None and core.log.contradicts(entry.index, entry.term, core.commit):
+        if core and core.log.contradicts(entry.index, entry.term, entry.stamp, core.commit):
             raise HandshakeRejected(
                 f"{own.name} and {other.name} have different histories of group {entry.group}; "
                 f"{DIFFERENT_HISTORIES}"

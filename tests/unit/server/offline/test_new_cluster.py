@@ -52,6 +52,30 @@ def recovered(data: Path) -> str:
     return shown[0]
 
 
+@pytest.mark.parametrize("names", [("late", "started"), ("started", "late")])
+@pytest.mark.parametrize("term", [3, 4])
+def test_directories_with_different_histories_are_rejected(tmp_path, names, term):
+    """One node has run on a snapshot of two entries, and has elected a leader of `term`."""
+    no_op = Entry(3, term, EntryKind.NO_OP, 250, 1, b"")
+    survivor(tmp_path / "started", [*LOG[:2], no_op], commit=3)
+    survivor(tmp_path / "late", LOG, commit=5)
+    data, donor = (tmp_path / name for name in names)
+    before = fingerprint(data)
+    with pytest.raises(ToolError, match="different histories of group 1"):
+        force_new_cluster(data, lambda _: OLD_ID, NEW_ID, NOW, donors=[donor], may_lose_rows=True)
+    assert fingerprint(data) == before
+
+
+def test_uncommitted_entry_is_not_a_different_history(tmp_path):
+    survivor(tmp_path / "old", [*LOG[:2], entry(3, put(b"uncommitted"))], commit=2)
+    survivor(tmp_path / "new", [*LOG[:2], entry(3, put(b"committed", b"1"), term=4)], commit=3)
+    force_new_cluster(tmp_path / "old", lambda _: OLD_ID, NEW_ID, NOW, donors=[tmp_path / "new"])
+    node = DiskNode(tmp_path / "old")
+    node.lead()
+    assert (value(node, b"uncommitted"), value(node, b"committed")) == (None, b"1")
+    node.stop()
+
+
 def test_single_survivor_serves_all_its_data(tmp_path: Path) -> None:
     survivor(tmp_path, LOG, commit=3)
     recovered(tmp_path)

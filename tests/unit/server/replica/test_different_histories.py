@@ -70,18 +70,22 @@ def test_follower_does_not_acknowledge_a_leader_that_lacks_its_committed_entries
 
 @pytest.mark.parametrize("is_compacted", [False, True])
 @pytest.mark.parametrize(
-    ("index_ahead", "term_ahead", "is_rejected"),
+    ("index_ahead", "ahead", "is_rejected"),
     [(-2, 0, False), (0, 0, False), (5, 1, False), (-2, 1, True), (0, 1, True), (5, -1, True)],
 )
-def test_handshake_compares_committed_entries(index_ahead, term_ahead, is_rejected, is_compacted):
+@pytest.mark.parametrize("field", ["term", "stamp"])
+def test_handshake_compares_committed_entries(field, index_ahead, ahead, is_rejected, is_compacted):
     core = cluster_with_writes().machines[0].replica.consensus
     if is_compacted:
         core.compact(core.commit)
     own = LocalNode("n1", 1, 1, 1, b"hash", Bootstrap(cluster_id=b"c" * 16), cores={GROUP: core})
     hello = dataclasses.replace(own, name="n2", identity=2).hello()
-    assert hello.committed == [CommittedEntry(group=GROUP, index=core.commit, term=core.term)]
-    hello.committed[0].index += index_ahead
-    hello.committed[0].term += term_ahead
+    (entry,) = hello.committed
+    assert entry == CommittedEntry(
+        group=GROUP, index=core.commit, term=core.term, stamp=core.log.last_stamp
+    )
+    entry.index += index_ahead
+    setattr(entry, field, getattr(entry, field) + ahead)
     if is_rejected:
         with pytest.raises(HandshakeRejected, match=r"different histories.*--force-new-cluster"):
             validate_hello(own, hello)
