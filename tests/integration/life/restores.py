@@ -56,16 +56,18 @@ async def restore_to_time(site: Site) -> None:
         if predates_auth:
             await site.sh("kvorum auth disable")
             await kv.remove_user(ADMINISTRATOR)
-        async with _following(site, archive):
-            await _wait_for_archive(site, archive, datetime.now(UTC))
-            before, time = site.application.progress, datetime.now(UTC)
-            await site.application.advance()
+    async with _following(site, archive):
+        await _wait_for_archive(site, archive, datetime.now(UTC))
+        before, time = site.application.progress, datetime.now(UTC)
+        await site.application.advance()
+        if predates_auth:
+            await site.sh(Section("deploy.md", "systemd").command("auth enable"))
+        # A new client, because the removal of the administrator has invalidated the first one.
+        async with site.client() as kv:
             for user in LEAVERS:
                 await kv.remove_user(user)
-            if predates_auth:
-                await site.sh(Section("deploy.md", "systemd").command("auth enable"))
             accounts = await kv.accounts()
-            await _wait_for_archive(site, archive, datetime.now(UTC))
+        await _wait_for_archive(site, archive, datetime.now(UTC))
     await site.application.stop()
 
     example = {"yesterday 17:00": time.isoformat()}
