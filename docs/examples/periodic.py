@@ -6,7 +6,6 @@ job in one transaction, which only the first one does. Any replica's worker then
 Usage: python periodic.py [SECONDS]
 """
 
-import logging
 import signal
 import sys
 import threading
@@ -15,7 +14,7 @@ from datetime import UTC, datetime
 
 from apscheduler.schedulers.background import BackgroundScheduler
 
-from kvorum import Client, Stopped
+from kvorum import Client
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 CLOCK_ERROR_SECONDS = 3600
@@ -55,33 +54,25 @@ def schedule(kv, queue, period_seconds):
     return scheduler
 
 
-def work(queue, process, stop):
-    """Call `process` for each job until `stop` is set. A running job is completed first."""
-    while True:
-        try:
-            with queue.take(stop=stop) as job:
-                process(job.value.decode())
-        except Stopped:
-            return
-        except Exception:
-            logging.exception("a job or the cluster has failed")
-            time.sleep(0.1)
-
-
-def report(period):
-    print(f"starting the report of period {period}", flush=True)
+def report(job):
+    print(f"starting the report of period {job.text}", flush=True)
     time.sleep(0.5)
-    print(f"finished the report of period {period}", flush=True)
+    print(f"finished the report of period {job.text}", flush=True)
 
 
 def main(period_seconds):
     stop = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stop.set())
+
+    def request_stop(number, frame):
+        stop.set()
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # a second Ctrl-C ends a hung job
+
+    signal.signal(signal.SIGTERM, request_stop)
+    signal.signal(signal.SIGINT, request_stop)
     with Client() as kv:
         reports = kv.queue("reports", retry_delay=1, deliveries_max=10)
         scheduler = schedule(kv, reports, period_seconds)
-        work(reports, report, stop)
+        reports.work(report, stop=stop)
         scheduler.shutdown(wait=False)  # closing the client ends a claim that waits out an outage
 
 

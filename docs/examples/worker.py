@@ -4,14 +4,12 @@ A worker that pauses for longer than the queue's `ttl` loses its job to another 
 keeps it from overwriting the newer result when it resumes.
 """
 
-import logging
 import signal
 import sqlite3
 import threading
-import time
-from contextlib import closing, suppress
+from contextlib import closing
 
-from kvorum import Client, LeaseLost, Stopped
+from kvorum import Client
 
 
 def open_results(path):
@@ -20,33 +18,28 @@ def open_results(path):
     return database
 
 
-def work_once(queue, database, process, stop=None):
-    """Wait for a job, and store the result of `process(value)`."""
-    # After LeaseLost, the job is delivered again, so this worker has nothing to repair.
-    with suppress(LeaseLost), queue.take(stop=stop) as job:
-        row = (job.id, process(job.value), job.token)
-        with database:  # one statement checks the token and writes, so both are atomic
-            database.execute(
-                "INSERT INTO results VALUES (?, ?, ?) ON CONFLICT (job) DO UPDATE "
-                "SET result = excluded.result, token = excluded.token WHERE token < excluded.token",
-                row,
-            )
+def store(database, job, result):
+    """Store the `result` of `job`, unless a later delivery has stored its own."""
+    with database:  # one statement checks the token and writes, so both are atomic
+        database.execute(
+            "INSERT INTO results VALUES (?, ?, ?) ON CONFLICT (job) DO UPDATE "
+            "SET result = excluded.result, token = excluded.token WHERE token < excluded.token",
+            (job.id, result, job.token),
+        )
 
 
 def main():
     stop = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stop.set())
+
+    def request_stop(number, frame):
+        stop.set()
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # a second Ctrl-C ends a hung job
+
+    signal.signal(signal.SIGTERM, request_stop)
+    signal.signal(signal.SIGINT, request_stop)
     with Client() as kv, closing(open_results("results.db")) as results:
         jobs = kv.queue("jobs", retry_delay=1, deliveries_max=10)
-        while True:
-            try:
-                work_once(jobs, results, lambda value: value.decode().upper(), stop)
-            except Stopped:
-                return
-            except Exception:
-                logging.exception("a job or the cluster has failed")
-                time.sleep(0.1)
+        jobs.work(lambda job: store(results, job, job.text.upper()), stop=stop)
 
 
 if __name__ == "__main__":

@@ -29,9 +29,21 @@ FLUSH_SECONDS_MAX = 5.0
 _native_lock = unpatched("_thread", "allocate_lock")
 _is_in_handler = ContextVar("whether a log handler is running", default=False)
 
+
+class _ErrorsOnly(logging.NullHandler):
+    """Prints errors, such as failed jobs, in a program that has not configured logging. Without
+    this handler, Python would print warnings too.
+    """
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        is_only_handler = LOGGER.handlers == [self] and not logging.root.handlers
+        if is_only_handler and record.levelno >= logging.ERROR and logging.lastResort:
+            logging.lastResort.handle(record)
+        return True
+
+
 LOGGER = logging.getLogger("kvorum")
-# Without a handler, Python would print warnings in programs that have not configured logging.
-LOGGER.addHandler(logging.NullHandler())
+LOGGER.addHandler(_ErrorsOnly())
 
 
 class _Backlog:

@@ -16,12 +16,13 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
 from kvorum._recipes.locks.election import BlockingLeadership, Election, Leadership
 from kvorum._recipes.locks.inspection import LockInfo, break_hold, list_locks
-from kvorum._recipes.locks.leader_job import run_while_leading, underlying_interrupt
+from kvorum._recipes.locks.leader_job import run_while_leading
 from kvorum._recipes.locks.lock import Lock
 from kvorum._recipes.locks.read_write_lock import ReadWriteLock
 from kvorum._recipes.locks.semaphore import Semaphore
 from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
+from kvorum._recipes.outages import underlying_interrupt
 from kvorum._recipes.party import Party
 from kvorum._recipes.queues.info import QueueInfo
 from kvorum._recipes.queues.listing import list_queues

@@ -5,20 +5,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import TypeVar
 
-from kvorum._errors import (
-    Conflict,
-    DeadlineExceeded,
-    LeaseLost,
-    LeaseNotFound,
-    Locked,
-    StaleToken,
-    TransactionAborted,
-    Unavailable,
-    UnknownOutcome,
-)
 from kvorum._io.logger import LOGGER
 from kvorum._recipes.locks.election import Election, Leadership
 from kvorum._recipes.locks.owner import Owner
+from kvorum._recipes.outages import is_outage, is_outage_or_loss, ungrouped
 from kvorum._recipes.stop import Stop, until_set
 from kvorum._types import Bytes
 
@@ -26,9 +16,6 @@ T = TypeVar("T")
 
 PAUSE_SECONDS = 0.5
 """The delay before a client campaigns again, which gives another candidate time to take over."""
-
-OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome, TransactionAborted)
-LOSSES = (LeaseLost, LeaseNotFound, StaleToken)
 
 
 async def run_while_leading(
@@ -53,8 +40,8 @@ async def run_while_leading(
             # If the leadership is intact, a loss concerns another lock or lease that the function
             # has acquired. That is the function's own error.
             is_leading = has_started and not leadership.lost.is_set()
-            errors = _ungrouped(error)
-            if not all(map(_is_outage if is_leading else _is_outage_or_loss, errors)):
+            errors = ungrouped(error)
+            if not all(map(is_outage if is_leading else is_outage_or_loss, errors)):
                 raise
             LOGGER.warning("campaigning again in %r: %s", election, errors[0])
         await asyncio.sleep(PAUSE_SECONDS)
@@ -103,37 +90,7 @@ async def _run_in_own_task(
         try:
             await task
         except Exception as error:  # raised again unless it is an outage or a loss
-            if not all(map(_is_outage_or_loss, _ungrouped(error))):
+            if not all(map(is_outage_or_loss, ungrouped(error))):
                 raise
         raise
     return task.result()
-
-
-def _is_outage(error: BaseException) -> bool:
-    if isinstance(error, Locked):
-        # A transaction keeps its keys locked for seconds if its client or its primary fails.
-        return not error._is_from_wait
-    # An outage that follows a conflict makes `run_transaction` time out with that `Conflict`.
-    return isinstance(error, OUTAGES) or (isinstance(error, Conflict) and error._is_timeout)
-
-
-def _is_outage_or_loss(error: BaseException) -> bool:
-    return _is_outage(error) or isinstance(error, LOSSES)
-
-
-def _ungrouped(error: BaseException) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for inner in error.exceptions for leaf in _ungrouped(inner)]
-    return [error]
-
-
-def underlying_interrupt(error: BaseException) -> BaseException | None:
-    """Return the `KeyboardInterrupt` or `SystemExit` that was being handled when `error` was
-    raised. Return None if there was none, or if `error` is neither an outage nor a lost lease.
-    """
-    # `run_while_leading` campaigns again after an outage or a lost lease. If such an error hid an
-    # interrupt, the function would run again although the user has tried to stop it.
-    context = error.__context__ if _is_outage_or_loss(error) else None
-    while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):
-        context = context.__context__
-    return context

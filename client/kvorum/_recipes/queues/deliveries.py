@@ -71,7 +71,7 @@ class Deliveries:
         self.client = client
         self.name = name
         self.keys = keys
-        self._policy = policy
+        self.policy = policy
         self._claims = Claims(client, keys, ttl_ms)
 
     def check_client(self, caller: object) -> None:
@@ -84,7 +84,7 @@ class Deliveries:
     async def take(self, timeout: Duration | None, stop: Stop | None) -> Taken:
         """Wait for a job that has its payload and a delivery left, and claim it."""
         caller = self.client.caller
-        policy = self._policy
+        policy = self.policy
         seconds = None if timeout is None else as_timeout(timeout)
         timer = TakeTimer(seconds, caller.seconds(None), stop)
         async with timer.running(f"no job arrived in {self.name}"):
@@ -147,7 +147,7 @@ class Deliveries:
 
     async def give_back(self, taken: Taken, error: BaseException) -> None:
         """Apply the policy to a job whose delivery has ended with `error`."""
-        if not (self._policy.is_set and taken.contender.is_held):
+        if not (self.policy.is_set and taken.contender.is_held):
             return
         kept_lease = taken.contender.kept_lease
         kept_lease.before_close = None
@@ -166,7 +166,7 @@ class Deliveries:
 
     async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
         """Return the changes to a job after `error`; none if the job just becomes free."""
-        policy = self._policy
+        policy = self.policy
         is_last = 0 < policy.deliveries_max <= taken.deliveries
         if not (is_last or policy.delay_ms):
             return []

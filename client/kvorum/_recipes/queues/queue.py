@@ -1,7 +1,7 @@
 """The public class `Queue`, and its twin."""
 
-from collections.abc import AsyncIterator, Iterable, Iterator
-from functools import partial
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from functools import partial, update_wrapper
 
 from kvorum._blocking import Blocking, blocking, factory, iterating
 from kvorum._core.results import TXN
@@ -20,6 +20,7 @@ from kvorum._recipes.queues.job import BlockingJob, Job
 from kvorum._recipes.queues.keys import Keys, digits_of
 from kvorum._recipes.queues.repair import Repair
 from kvorum._recipes.queues.schedule import leader_time_ms
+from kvorum._recipes.queues.worker import Worker
 from kvorum._recipes.stop import Stop, check_stop
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Put, TxnResult
@@ -30,7 +31,7 @@ BATCH_JOBS_MAX = 1024
 BATCH_BYTES_MAX = 1 << 20
 
 
-@traced("queue.", "_client.caller", jobs="queue.jobs")
+@traced("queue.", "_client.caller", jobs="queue.jobs", work=None)
 class Queue:
     """A FIFO job queue with at-least-once delivery.
 
@@ -183,6 +184,44 @@ class Queue:
         return Job(
             self._deliveries, timeout=timeout, stop=stop, cancel_on_loss=self._cancel_on_loss
         )
+
+    async def work(
+        self, function: Callable[[Job], Awaitable[object] | None], *, stop: Stop | None = None
+    ) -> None:
+        """Take one job after another, and call `function` for each until `stop` is set.
+
+        Each call runs inside the job's `async with` block, so an exception of `function` fails the
+        job. The exception is logged, and the loop continues. An outage of the cluster is logged
+        and retried with a backoff. With the blocking `Client`, the function runs in the calling
+        thread.
+
+        Args:
+            function: Receives the `Job`. It may finish the job in a transaction, or pass it as
+                `holding`.
+            stop: A `threading.Event` or `asyncio.Event`. Once it is set, the call returns after
+                the current job.
+
+        Raises:
+            KvorumError: Taking a job has failed with an error that is not an outage, such as
+                `WrongCluster`, `PermissionDenied` or `ClientClosed`. Let the process exit, so that
+                its supervisor restarts it.
+
+        Example::
+
+            import threading
+
+            stop = threading.Event()
+
+            async def resize(job):
+                print("resizing", job.text)
+                stop.set()
+
+            images = kv.queue("images", retry_delay=1, deliveries_max=10)
+            await images.put("cat.png")
+            await images.work(resize, stop=stop)
+        """
+        check_stop(stop)
+        await Worker(self._deliveries, function, stop).run(partial(self.take, stop=stop), function)
 
     async def size(self, *, timeout: Duration | None = None) -> int:
         """Count the jobs in the queue that are not finished yet.
@@ -392,3 +431,11 @@ class BlockingQueue(Blocking[Queue]):
     remove = blocking(Queue.remove)
     retry = blocking(Queue.retry)
     clear = blocking(Queue.clear)
+
+    def work(self, function: Callable[[BlockingJob], object], *, stop: Stop | None = None) -> None:
+        check_stop(stop)
+        local = self._local()
+        worker = Worker(local._original._deliveries, function, stop)
+        worker.run_blocking(partial(self.take, stop=stop), function, local._thread)
+
+    update_wrapper(work, Queue.work)

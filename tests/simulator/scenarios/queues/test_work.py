@@ -1,0 +1,77 @@
+"""`Queue.work` accounts for every job through failing functions and outages."""
+
+import asyncio
+import logging
+
+import pytest
+
+from kvorum import ClientClosed
+from tests.simulator.scenarios.process_cluster import run_client
+from tests.simulator.scenarios.queues.steps import now, states
+
+
+def test_failing_function_fails_its_job_and_the_loop_continues(caplog):
+    async def program(kv):
+        queue, stop = kv.queue("q", deliveries_max=3), asyncio.Event()
+        started = []
+
+        async def process(job):
+            started.append(now())
+            if job.text == "bad":
+                raise ValueError("cannot process it")
+            await kv.put("result", job.value, holding=job)
+            stop.set()
+
+        await queue.put_many(["bad", "good", "later"])
+        await queue.work(process, stop=stop)
+        assert await states(queue) == [(b"bad", "failed", 3), (b"later", "waiting", 0)]
+        assert (await kv.get("result")).value == b"good"
+        assert started[1] - started[0] >= 0.1
+
+    run_client(program, partitions=1)
+    errors = [record.exc_info[1] for record in caplog.records if record.levelno == logging.ERROR]
+    assert list(map(str, errors)) == ["cannot process it"] * 3
+
+
+def test_cancellation_ends_the_loop_although_the_cleanup_fails():
+    async def process(job):
+        try:
+            await asyncio.sleep(60)
+        finally:
+            raise OSError("the cleanup has failed")
+
+    async def program(kv):
+        queue = kv.queue("q")
+        await queue.put("job")
+        working = asyncio.create_task(queue.work(process))
+        await asyncio.sleep(1)
+        working.cancel()
+        await asyncio.wait([working], timeout=5)
+        assert working.cancelled()
+        assert await queue.size() == 1
+
+    run_client(program, partitions=1)
+
+
+def test_closing_the_client_ends_the_loop():
+    async def program(kv):
+        working = asyncio.create_task(kv.queue("q").work(print))
+        await asyncio.sleep(1)
+        await kv.close()
+        with pytest.raises(ClientClosed):
+            await working
+
+    run_client(program, partitions=1)
+
+
+def test_invalid_arguments_are_rejected_before_a_job_is_taken():
+    async def program(kv):
+        queue = kv.queue("q")
+        await queue.put("job")
+        with pytest.raises(TypeError, match="function must be callable, not NoneType"):
+            await queue.work(None)
+        with pytest.raises(TypeError, match="stop must be"):
+            await queue.work(print, stop=True)
+        assert await states(queue) == [(b"job", "waiting", 0)]
+
+    run_client(program, partitions=1)
