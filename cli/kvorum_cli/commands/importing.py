@@ -43,6 +43,7 @@ BATCH_BYTES_MAX = 4 << 20
     examples="""
     kvorum import keys.jsonl --dry-run
     kvorum import keys.jsonl --strip-prefix staging/ --add-prefix production/
+    kvorum import .env --add-prefix shop/
     set -o pipefail; etcdctl get '' --prefix -w json | kvorum import -
     """,
 )
@@ -70,9 +71,9 @@ def import_(
     """Write the keys in FILE to the cluster.
 
     FILE, or '-' for standard input, is the output of 'kvorum export', 'kvorum scan -o json',
-    'etcdctl get -w json' or 'consul kv export'. Existing keys are overwritten. The whole input is
-    checked before the first write. The writes are not atomic; after an error, run the command
-    again.
+    'etcdctl get -w json' or 'consul kv export', or a .env file, whose variables are not expanded.
+    Existing keys are overwritten. The whole input is checked before the first write. The writes are
+    not atomic; after an error, run the command again.
     """
     name = input_name(file)
     with tempfile.TemporaryFile() as temporary:

@@ -85,6 +85,16 @@ class JsonStream:
         """Return whether the source of the value that was just consumed ends with `text`."""
         return self._text.endswith(text, 0, self._position)
 
+    def rest(self) -> str:
+        """Consume and return the remaining text, for a file that is not JSON."""
+        while self._read_more():
+            if len(self._text) > VALUE_CHARACTERS_MAX:
+                limit = VALUE_CHARACTERS_MAX >> 20
+                raise InputError(self.line, f"the file is not JSON, and is larger than {limit} MiB")
+        text = self._text[self._position :]
+        self._advance(len(self._text))
+        return text.removesuffix("\x1a")
+
     def take(self, expected: str) -> str:
         """Consume and return the next character, which must be one of those in `expected`."""
         found = self.peek()

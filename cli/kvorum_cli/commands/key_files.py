@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Iterator
 from typing import Any, BinaryIO, NamedTuple
 
+from kvorum_cli.commands.env_files import read_env
 from kvorum_cli.commands.json_stream import InputError, JsonStream
 from kvorum_cli.views.output import is_text, json_field, write_all
 
@@ -30,7 +31,7 @@ ending is truncated.
 The markers are whitespace inside the JSON object. A separate trailer line would break scripts that
 expect a key in every line, and release 0.3.0 would reject an additional field.
 """
-FORMATS = ("kvorum", "consul", "etcd")
+FORMATS = ("kvorum", "consul", "etcd", "env")
 TTL_SECONDS_MAX = 1e15
 """A larger TTL does not fit in a request. The cluster enforces a lower limit."""
 
@@ -41,7 +42,7 @@ _CONSUL_METADATA = frozenset({"flags", "namespace", "partition"})
 _ENTRY_START = re.compile(r'\{\s*"(key|value)"')
 _SOURCES = (
     "the input must come from 'kvorum export', 'kvorum scan -o json', 'etcdctl get -w json' or "
-    "'consul kv export'"
+    "'consul kv export', or be a .env file"
 )
 
 Fields = dict[str, Any]
@@ -139,6 +140,19 @@ class EntryReader:
         """Each kind of information that an import would lose, and the first line that has it."""
 
     def __iter__(self) -> Iterator[tuple[int, FileEntry]]:
+        # No line of a .env file starts like a JSON object or array.
+        is_json = self._stream.peek() in ("{", "[")
+        if self._format == "env" or not (self._format or is_json):
+            return self._variables()
+        return self._json_entries()
+
+    def _variables(self) -> Iterator[tuple[int, FileEntry]]:
+        first_line = self._stream.line
+        remedy = f"check its name and its quotes; {_SOURCES}"
+        for line, name, value in read_env(self._stream.rest(), first_line, remedy):
+            yield line, FileEntry(name, value)
+
+    def _json_entries(self) -> Iterator[tuple[int, FileEntry]]:
         stream = self._stream
         unfinished = 0  # the exports whose first line was seen, but not their last
         line = 0

@@ -24,6 +24,7 @@ from kvorum import (
     Item,
     PutResult,
 )
+from kvorum_cli.commands.env_files import env_line
 from kvorum_cli.commands.undo_hint import UndoHint, range_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
@@ -35,6 +36,7 @@ from kvorum_cli.views.output import (
     json_item,
     json_text,
     key_count,
+    write_all,
     write_json,
     write_line,
     write_note,
@@ -259,6 +261,7 @@ def _delete_one(key: str, holding: list[Fence] | None) -> None:
     kvorum scan --from a --to c --output json
     kvorum scan --prefix user/ --count
     kvorum scan --match 'user/*/email' --at '1h ago'
+    kvorum scan --prefix shop/ --env > .env.new && mv .env.new .env
     """,
 )
 @click.option("--prefix", metavar="PREFIX", help="List only keys with this prefix.")
@@ -269,6 +272,7 @@ def _delete_one(key: str, holding: list[Fence] | None) -> None:
 @click.option("--reverse", is_flag=True, help="List in descending order.")
 @click.option("--keys-only", is_flag=True, help="Omit the values.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
+@click.option("--env", is_flag=True, help="Print NAME='VALUE', where NAME omits the prefix.")
 @at_option
 @stale_option
 def scan(
@@ -280,6 +284,7 @@ def scan(
     reverse: bool,
     keys_only: bool,
     count: bool,
+    env: bool,
     at: int | datetime | None,
     stale: float | None,
 ) -> None:
@@ -287,7 +292,12 @@ def scan(
 
     Prints one line per item: key, tab, value. Newlines, tabs, backslashes and non-text bytes are
     escaped as \\n, \\t, \\\\ and \\xff. Use --output json to get the exact bytes.
+
+    With --env, prints a .env file that sh can source and 'kvorum import' reads. If a key is not a
+    valid name or a value is not text, prints nothing and exits with 5.
     """
+    if env and (count or keys_only or settings().json):
+        raise click.UsageError("--env cannot be combined with --count, --keys-only or -o json")
     if prefix is not None and (start is not None or end is not None):
         raise click.UsageError("give either --prefix or --from and --to")
     if end == "":
@@ -317,7 +327,7 @@ def scan(
         return
 
     async def print_items(client: AsyncClient) -> None:
-        printer = _JsonItems(keys_only) if settings().json else _TextItems(keys_only)
+        printer = _EnvItems(stem or b"") if env else _printer_of_items(keys_only)
         async for item in client.scan(
             first,
             last,
@@ -340,6 +350,31 @@ def _print_count(count: int) -> None:
         write_json({"count": count})
     else:
         write_line(str(count))
+
+
+def _printer_of_items(keys_only: bool) -> _TextItems | _JsonItems:
+    return _JsonItems(keys_only) if settings().json else _TextItems(keys_only)
+
+
+class _EnvItems:
+    """Prints only after the last item, so that a failed scan yields no partial configuration."""
+
+    def __init__(self, prefix: bytes) -> None:
+        self._prefix = prefix
+        self._lines: list[str] = []
+
+    def add(self, item: Item) -> None:
+        try:
+            self._lines.append(env_line(item.key.removeprefix(self._prefix), item.value) + "\n")
+        except ValueError as error:
+            raise Stop(
+                Exit.REFUSED,
+                f"cannot print the key {quoted_key(item.key)} as a variable: {error}; change the "
+                "key, or select others with --prefix or --match",
+            ) from None
+
+    def end(self) -> None:
+        write_all(sys.stdout.buffer, "".join(self._lines).encode())
 
 
 class _TextItems:

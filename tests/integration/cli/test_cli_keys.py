@@ -254,3 +254,13 @@ def test_ring_encodes_a_binary_key_in_json(kvorum):
     result = kvorum.json("ring", "\udcff")
     assert (result["key"], result["key_encoding"]) == ("/w==", "base64")
     assert kvorum.json("ring", "é")["key"] == "é"
+
+
+def test_env_file_round_trips_through_a_prefix(kvorum: Shell, tmp_path: Path) -> None:
+    file = tmp_path / ".env"
+    file.write_text("export B=it's $5\nA=1 # one\n")
+    assert "imported 2 keys" in kvorum("import", str(file), "--add-prefix", "env/")
+    assert kvorum("scan", "--prefix", "env/", "--env") == "A='1'\nB=\"it's \\$5\"\n"
+    kvorum("put", "env/db/host", "db1")
+    assert "env/db/host" in kvorum("scan", "--prefix", "env/", "--env", code=5)
+    assert "cannot be combined" in kvorum("scan", "--env", "--keys-only", code=2)

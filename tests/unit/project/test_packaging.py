@@ -113,7 +113,7 @@ def test_metadata_has_version_license_and_python_requirement(metadata: Message) 
 def test_server_dependencies_are_in_extra(metadata: Message) -> None:
     required = [Requirement(text) for text in metadata.get_all("Requires-Dist", [])]
     base = {needed.name for needed in required if "extra" not in str(needed.marker)}
-    assert base == {"aiohappyeyeballs", "click", "dnspython", "protobuf", "rich"}
+    assert base == {"aiohappyeyeballs", "click", "dnspython", "protobuf", "python-dotenv", "rich"}
     assert {needed.name for needed in required} - base == {
         *SERVER_ONLY,
         "limits",

@@ -58,6 +58,7 @@ ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
     "grpc": ("kvorum_proto.wire.grpc_stream", "kvorum_cli.mirror.etcd_connection"),
     "grpc_health": ("kvorum_server.clients.health_service",),
     "grpc_reflection": ("kvorum_server.clients.reflection_service",),
+    "dotenv": ("kvorum_cli.commands.env_files",),
     "ngh2": ("kvorum_server.transport.http2.engine",),
     "obstore": ("kvorum._archive.s3_store",),
     "prometheus_client": ("kvorum_server.http.metrics",),
