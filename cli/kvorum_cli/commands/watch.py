@@ -14,13 +14,15 @@ import json
 import os
 import stat
 import sys
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import AsyncExitStack, contextmanager
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager, suppress
+from functools import partial
 from typing import Any, Literal
 
 import click
 
-from kvorum import AsyncClient, Event, Watch
+from kvorum import AsyncClient, Compacted, Event, Watch
 from kvorum_cli.commands.kv import optional_bytes
 from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
@@ -29,6 +31,10 @@ from kvorum_cli.settings import INT64_MAX, Command, Number, call, settings
 from kvorum_cli.views.output import escape, json_field, json_item, json_text, write_line
 
 STANDARD_OUTPUT = 1
+QUIET_SECONDS = 0.2
+"""With ``--batch``, a burst ends after this time without a change."""
+BURST_SECONDS_MAX = 2.0
+"""A longer burst is divided, so that constant changes cannot postpone the command."""
 
 
 class StartPosition(Number):
@@ -64,6 +70,7 @@ def _is_valid_position(group: str, revision: object) -> bool:
     kvorum watch config --limit 1 && echo "it has changed"
     kvorum watch app.conf --present --only put --exec \\
     'cat > /etc/app.conf.new && mv /etc/app.conf.new /etc/app.conf && systemctl reload app'
+    kvorum watch --prefix upstream/ --batch --exec ./render-and-reload
     """,
 )
 @click.argument("key", required=False)
@@ -82,6 +89,7 @@ def _is_valid_position(group: str, revision: object) -> bool:
 @click.option("--previous", is_flag=True, help="Also print the previous value.")
 @click.option("--limit", type=Number(1), metavar="N", help="Exit after N changes.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run COMMAND for each change.")
+@click.option("--batch", is_flag=True, help="Run COMMAND at the start and once per burst instead.")
 def watch(
     key: str | None,
     prefix: str | None,
@@ -91,6 +99,7 @@ def watch(
     previous: bool,
     limit: int | None,
     command: str | None,
+    batch: bool,
 ) -> None:
     """Print every change of KEY, a prefix, or all keys.
 
@@ -101,35 +110,53 @@ def watch(
     with --output json, the whole event) from standard input. Its environment has KVORUM_EVENT_KIND,
     KVORUM_EVENT_KEY, KVORUM_EVENT_REVISION and KVORUM_ENDPOINTS. If COMMAND fails, the watch exits
     with the same code. After a delete, the value is empty; --only put skips deletes.
+
+    With --batch, COMMAND runs once at the start, and then after each burst of changes, which ends
+    after 0.2 s without a change or lasts 2 s. It gets only KVORUM_EVENT_REVISION and
+    KVORUM_ENDPOINTS, and must read the keys itself. A change during a run causes another run.
     """
     if key is not None and prefix is not None:
         raise click.UsageError("give either KEY or --prefix")
     if present and only == "delete":
         raise click.UsageError("--present reports puts, which --only delete omits; give only one")
+    if batch and command is None:
+        raise click.UsageError("--batch requires --exec")
+    if batch and (first or previous or limit):
+        raise click.UsageError("--batch cannot be combined with --from, --previous or --limit")
     name = optional_bytes(key)
     stem = optional_bytes(prefix)
 
     async def follow(client: AsyncClient) -> None:
-        count = 0
         where = ClusterEndpoints(settings())
+        new_watch = partial(
+            client.watch, name, prefix=stem, from_revision=first or 0, previous=previous, only=only
+        )
         async with AsyncExitStack() as stack:
             stack.enter_context(ending_with_reader())
             await stack.enter_async_context(where.following(client))
             running = None if command is None else stack.enter_context(EventCommand(command))
-            watch = client.watch(
-                name, prefix=stem, from_revision=first or 0, previous=previous, only=only
-            )
-            async for event, is_initial in _events(watch, present=present):
-                if running is not None:
+            if running is not None and batch:
+                async for revision in _bursts(new_watch):
                     await where.refresh(client)
-                    retry = _retry_options(event, watch, present=present, is_initial=is_initial)
-                    await run_for(event, running, retry, where.variables, previous=previous)
-                else:
-                    write_line(event_line(event, previous=previous))
-                    sys.stdout.flush()
-                count += 1
-                if count == limit:
-                    return
+                    await run_for_burst(revision, running, where.variables)
+            else:
+                await report_each(client, new_watch(), running, where)
+
+    async def report_each(
+        client: AsyncClient, watch: Watch, running: EventCommand | None, where: ClusterEndpoints
+    ) -> None:
+        count = 0
+        async for event, is_initial in _events(watch, present=present):
+            if running is not None:
+                await where.refresh(client)
+                retry = _retry_options(event, watch, present=present, is_initial=is_initial)
+                await run_for(event, running, retry, where.variables, previous=previous)
+            else:
+                write_line(event_line(event, previous=previous))
+                sys.stdout.flush()
+            count += 1
+            if count == limit:
+                return
 
     call(follow, key or "")
 
@@ -141,6 +168,24 @@ async def _events(watch: Watch, *, present: bool) -> AsyncIterator[tuple[Event, 
             yield event, True
     async for event in watch:
         yield event, False
+
+
+async def _bursts(new_watch: Callable[[], Watch]) -> AsyncIterator[int]:
+    """Yield the current revision, and then the last revision of each burst of changes."""
+    while True:
+        # A new watch yields at its start, which covers the changes that were compacted.
+        with suppress(Compacted):
+            async with new_watch() as watch:
+                yield max(watch.places.values()) - 1
+                async for event in watch:
+                    yield (await _last_of_burst(watch, event)).revision
+
+
+async def _last_of_burst(watch: Watch, event: Event) -> Event:
+    deadline = time.monotonic() + BURST_SECONDS_MAX
+    while time.monotonic() < deadline and (later := await watch.next(timeout=QUIET_SECONDS)):
+        event = later
+    return event
 
 
 def _retry_options(event: Event, watch: Watch, *, present: bool, is_initial: bool) -> str:
@@ -196,12 +241,21 @@ async def run_for(
     }
     stdin_data = event_line(event, previous=previous).encode() if settings().json else event.value
     code = await command.run(stdin_data, variables)
+    _check_exit_code(code, event.revision, f"to retry this event and continue, resume with {retry}")
+
+
+async def run_for_burst(revision: int, command: EventCommand, cluster: Mapping[str, str]) -> None:
+    code = await command.run(b"", {"KVORUM_EVENT_REVISION": str(revision), **cluster})
+    _check_exit_code(code, revision, "start it again to retry")
+
+
+def _check_exit_code(code: int, revision: int, remedy: str) -> None:
     if code:
         code = code if code > 0 else DIED_BY_SIGNAL - code  # -N stands for the signal N
         raise Stop(
             code,
-            f"the --exec command failed with exit code {code} at revision {event.revision}, so the "
-            f"watch stopped; to retry this event and continue, resume with {retry}",
+            f"the --exec command failed with exit code {code} at revision {revision}, so the "
+            f"watch stopped; {remedy}",
         )
 
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -191,3 +192,24 @@ async def test_a_watch_survives_the_node_that_served_it(tmp_path: Path) -> None:
                 assert output.split("\t")[1:] == ["put", f"k/{number}", "here"]
                 node.kill()
                 node.start()
+
+
+def test_batch_runs_at_the_start_and_after_changes_during_a_run(
+    kvorum: Shell, tmp_path: Path
+) -> None:
+    txn = tmp_path / "txn"
+    txn.write_text("then\n" + "".join(f"put burst/{number} new\n" for number in range(40)))
+    cli = f"{sys.executable} -m kvorum"
+    script = f"""
+        cd {tmp_path}
+        {cli} scan --prefix burst/ --count >> counts
+        case $(wc -l < counts) in
+            *1) {cli} txn --file txn;;
+            *2) {cli} delete burst/0;;
+            *) exit 9;;
+        esac > /dev/null
+    """
+    failed = kvorum("watch", "--prefix", "burst/", "--batch", "--exec", script, code=9)
+    assert "start it again" in failed
+    assert (tmp_path / "counts").read_text().split() == ["0", "40", "39"]
+    assert "requires --exec" in kvorum("watch", "--batch", code=2)
