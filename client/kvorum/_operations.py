@@ -417,8 +417,13 @@ class Field:
         message = wire.Compare(relation=relation, key=self._key, range_end=self._end)
         if self._name == "value":
             if not isinstance(other, (str, bytes)):
+                hint = (
+                    '; values are compared as bytes, so "4" > "29"; to bound a number, use '
+                    "increment with a minimum or maximum"
+                )
                 raise TypeError(
                     f"a value must be compared with str or bytes, not {type(other).__name__}"
+                    + (hint if isinstance(other, (int, float)) else "")
                 )
             message.value = as_bytes(other, "value")
         else:

@@ -73,7 +73,7 @@ def txn(file: str, holding: list[Fence] | None) -> None:
     \b
     when                          # if all hold, run 'then', otherwise 'else'
       value greeting = hello      # value, version, create_revision, mod_revision
-      version visits > 3          # with = != < >
+      version greeting > 3        # with = != < >
       absent lock/nightly         # or: exists KEY
     then
       put greeting "good bye"     # in quotes: \\" \\\\ \\n \\t \\r \\xNN
@@ -87,6 +87,9 @@ def txn(file: str, holding: list[Fence] | None) -> None:
       then
         put retries 1
       end
+
+    Values are compared as bytes, not as numbers, so 4 > 29. To keep a number above a bound, use
+    'incr KEY by -30 min 0'.
 
     A nested txn requires that all keys are in one partition and fit in one request. Other txns may
     span partitions and be larger.

@@ -303,7 +303,7 @@ def _condition(statement: Statement) -> Compare:
             f"'{name} KEY = ...'"
         )
     operand = (
-        statement.take("the value").data
+        _compared_value(statement, relation)
         if name == "value"
         else statement.take_integer("the number")
     )
@@ -311,6 +311,17 @@ def _condition(statement: Statement) -> Compare:
     compare = _RELATIONS[relation](_FIELDS[name](key), operand)
     assert isinstance(compare, Compare), "comparing a field makes a condition"
     return compare
+
+
+def _compared_value(statement: Statement, relation: str) -> bytes:
+    value = statement.take("the value")
+    if relation in ("<", ">") and _INTEGER.fullmatch(value.keyword):
+        statement.warn(
+            statement.line,
+            "warning: values are compared as bytes, so 4 > 29; bound a number with 'incr KEY by N "
+            "min M', or quote the value if you mean text",
+        )
+    return value.data
 
 
 def _operation(statement: Statement) -> Operation:

@@ -114,6 +114,9 @@ class TxnMethods(ClientBase):
         """Return an operand that stands for a key's value in a txn condition. The condition is
         false if the key is absent.
 
+        `<` and `>` compare bytes, not numbers, so `"4"` is greater than `"29"`. To keep a number
+        above a bound, use `increment` with a `minimum`.
+
         Args:
             key: The key.
             end: Require the condition for every key in `[key, end)`.

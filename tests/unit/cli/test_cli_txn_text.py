@@ -38,6 +38,21 @@ def test_probable_mistake_gives_a_warning(line: str, warning: str | None) -> Non
     assert seen == ([(2, True)] if warning else [])
 
 
+@pytest.mark.parametrize(
+    ("condition", "count"),
+    [("value a > 29", 1), ("value a < -1", 1), ('value a > "29"', 0), ("value a = 29", 0)],
+)
+def test_ordering_a_value_by_an_integer_gives_a_warning(condition: str, count: int) -> None:
+    seen: list[str] = []
+    parse(f"when\n{condition}\nversion a > 1\nthen\nget a", lambda _, text: seen.append(text))
+    assert ["as bytes" in text for text in seen] == [True] * count
+
+
+def test_error_for_an_integer_operand_of_the_sdk_recommends_increment() -> None:
+    with pytest.raises(TypeError, match=r"as bytes.*increment with a minimum"):
+        AsyncClient.value("balance") > 29  # noqa: B015 - the comparison raises
+
+
 def test_delete_all_keys_differs_from_deleting_the_key_all() -> None:
     assert operation("delete all keys") == DeleteRange(everything=True)
     assert operation("delete all") == Delete(b"all")
