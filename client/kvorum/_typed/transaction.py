@@ -142,6 +142,25 @@ class TypedTransaction(Generic[T]):
         """
         self._transaction.delete(key)
 
+    def increment(
+        self,
+        key: Bytes,
+        by: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+    ) -> None:
+        """Add to a decimal integer when the transaction commits. The codec is not used.
+
+        Example::
+
+            async with kv.typed(JSON).transaction() as t:
+                t.increment("orders")
+            assert (await kv.typed(JSON).get("orders")).value == 1
+        """
+        self._transaction.increment(key, by, minimum=minimum, maximum=maximum, ttl=ttl)
+
     def enqueue(
         self, queue: AnyQueue | Blocking[AnyQueue], value: T, *, delay: Duration = 0
     ) -> None:
@@ -179,5 +198,6 @@ class BlockingTypedTransaction(BlockingContext[TypedTransaction[T]]):
     scan = iterating(TypedTransaction[T].scan)
     put = direct(TypedTransaction[T].put)
     delete = direct(TypedTransaction[T].delete)
+    increment = direct(TypedTransaction[T].increment)
     enqueue = plain(TypedTransaction[T].enqueue)
     finish = plain(TypedTransaction[T].finish)

@@ -1,12 +1,13 @@
 """Values as text, JSON or models, with both clients."""
 
+import inspect
 import pickle
 import subprocess
 import sys
 
 import pytest
 
-from kvorum import JSON, TEXT, Client, Codec, Conflict, DecodeError
+from kvorum import JSON, TEXT, Client, Codec, Conflict, DecodeError, OutOfBounds, Transaction
 from kvorum._typed import client, transaction, values, view, watch
 from tests.unit.client.interrupts import each_interrupt
 
@@ -193,3 +194,21 @@ def test_scan_with_two_readers_validates_the_items_of_both(cluster):
             with pytest.raises(Conflict), t:
                 kv.put("c", location)
             t, items = start()
+
+
+def test_typed_transaction_has_every_method_and_argument_of_a_transaction():
+    def parameters(kind):
+        methods = inspect.getmembers(kind, inspect.isfunction)
+        return {name: [*inspect.signature(f).parameters] for name, f in methods if name[0] != "_"}
+
+    assert parameters(transaction.TypedTransaction) == parameters(Transaction)
+
+
+def test_typed_increment_respects_its_bounds(cluster):
+    with Client(cluster.endpoints) as kv:
+        typed = kv.typed(JSON)
+        typed.put("stock", 3)
+        typed.run_transaction(lambda t: t.increment("stock", -2, minimum=0))
+        with pytest.raises(OutOfBounds):
+            typed.run_transaction(lambda t: t.increment("stock", -2, minimum=0))
+        assert typed.get("stock").value == 1
