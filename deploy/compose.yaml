@@ -14,6 +14,7 @@ x-kvorum: &kvorum
     KVORUM_INITIAL_CLUSTER: n1=n1:7400,n2=n2:7400,n3=n3:7400
     KVORUM_TLS_CA: /tls/ca.pem
     KVORUM_TLS_CLIENT_CERTIFICATES: optional # browsers log in with a password
+    KVORUM_QUEUE_METRICS_USERS: prometheus
     # For `docker compose exec n1 kvorum ...`. The nodes override the certificate with flags below.
     KVORUM_ENDPOINTS: n1:7400,n2:7400,n3:7400
     KVORUM_TLS_CERTIFICATE: /tls/admin.pem

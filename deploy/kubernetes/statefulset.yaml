@@ -79,6 +79,8 @@ spec:
               value: /tls/admin.pem
             - name: KVORUM_TLS_KEY
               value: /tls/admin.key
+            - name: KVORUM_QUEUE_METRICS_USERS
+              value: prometheus
             - name: KVORUM_LOG_FORMAT
               value: json
           ports:

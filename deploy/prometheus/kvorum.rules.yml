@@ -472,7 +472,7 @@ groups:
         annotations:
           summary: "Queues without metrics: {{ $value | humanize }} ({{ $labels.reason }})"
           description: >-
-            The alerts for queues cannot fire for these queues. For 'permission', let the user of
-            Prometheus read them. For 'limit', limit its permissions to the important queues. For
-            'error', check the load of the node.
+            The alerts for queues cannot fire for these queues. For 'permission', name the user of
+            Prometheus in the server option queue_metrics_users. For 'limit', instead let it read
+            only the important queues. For 'error', check the load of the node.
           manual: docs/operate/monitoring.md#queues

@@ -12,7 +12,7 @@ scrape_configs:
   - job_name: kvorum
     scheme: https
     # The certificate of a user with the capability `status`: kvorum cert client prometheus.
-    # The metrics include only the queues that this user may read.
+    # To include all queues, name this user in the nodes' option queue_metrics_users.
     tls_config:
       ca_file: /tls/ca.pem
       cert_file: /tls/prometheus.pem

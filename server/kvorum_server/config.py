@@ -111,6 +111,11 @@ class Config:
         "",
         "Additional host:port that serves only /livez, /readyz and /metrics; empty = disabled.",
     )
+    queue_metrics_users: str = _option(
+        "",
+        "Users (NAME,...) whose /metrics include the names and counts of all queues. Other users "
+        "get only the queues that they may read.",
+    )
 
     http_hosts: str = _option(
         "",

@@ -90,7 +90,16 @@ CHOICES: Mapping[str, tuple[str, ...]] = {
 _KUBERNETES_VARIABLE = re.compile(
     r"KVORUM_(\w+_)?(SERVICE_(HOST|PORT(_\w+)?)|PORT(_\d+_(TCP|UDP)(_(PROTO|PORT|ADDR))?)?)"
 )
-LISTS = frozenset({"initial_cluster", "join", "http_hosts", "tls_user_san", "audit_prefixes"})
+LISTS = frozenset(
+    {
+        "initial_cluster",
+        "join",
+        "queue_metrics_users",
+        "http_hosts",
+        "tls_user_san",
+        "audit_prefixes",
+    }
+)
 """The options that hold comma-separated items, which a TOML file may also give as an array."""
 _ZONE = re.compile(r"([A-Za-z0-9_-]{1,63}\.){0,16}[A-Za-z0-9_-]{1,63}\.?")
 _ZONE_LENGTH_MAX = 150

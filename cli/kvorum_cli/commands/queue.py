@@ -255,7 +255,8 @@ def list_jobs(name: str | None, state: JobState | None, limit: int) -> None:
 
 
 def _list_queues(limit: int) -> None:
-    found = call(lambda client: client.queues(), "")
+    # One more queue shows whether the list continues.
+    found = call(lambda client: client.queues(limit=limit + 1 if limit else 0), "")
     shown = found[: limit or None]
     if settings().json:
         write_json({"queues": [asdict(info) | json_field("name", info.name) for info in shown]})
@@ -268,7 +269,7 @@ def _list_queues(limit: int) -> None:
         table.add_row(escape(info.name), *counts, age_text(info.age, info.is_older))
     print_renderables(console(settings().color), table)
     if len(shown) < len(found):
-        write_line(f"{len(found)} queues; showing the first {limit}, see --limit")
+        write_line(f"there are more queues; showing the first {limit}, see --limit")
 
 
 def _list_jobs(name: str, state: JobState | None, limit: int) -> None:

@@ -522,10 +522,13 @@ class RecipeMethods(KeyValue):
         """
         return Queue(self._recipes, name, ttl, cancel_on_loss, retry_delay, deliveries_max)
 
-    async def queues(self, *, timeout: Duration | None = None) -> tuple[QueueInfo, ...]:
+    async def queues(
+        self, *, limit: int = 0, timeout: Duration | None = None
+    ) -> tuple[QueueInfo, ...]:
         """List the queues that have jobs or waiting consumers, and that the user may read.
 
         Args:
+            limit: The maximum number of queues; 0 means no limit.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -538,7 +541,7 @@ class RecipeMethods(KeyValue):
             backlogs = {queue.name: queue.counts.waiting for queue in await kv.queues()}
             assert backlogs[b"invoices"] == 1
         """
-        return await list_queues(self._recipes, timeout)
+        return await list_queues(self._recipes, limit, timeout)
 
     def party(self, name: Bytes, *, ttl: Duration = 10.0) -> Party:
         """Create a party: a group of live clients that all clients can list.

@@ -33,6 +33,8 @@ async def roll_back_and_upgrade(site: Site) -> None:
     """Install the previous release on one node at a time, and then the current one."""
     upgrade = Section("upgrades.md", "Rolling upgrade")
     settings = [machine.settings for machine in site.machines]
+    for machine in site.machines:
+        machine.configure(queue_metrics_users=None)  # the previous release lacks this option
     if site.is_restored:
         option = Section("upgrades.md", "Rollback").command("^initial_cluster$")
         for machine in site.machines:

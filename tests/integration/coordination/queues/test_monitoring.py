@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvorum import AsyncClient, Client, PermissionDenied
 from kvorum._recipes.queues import inspection
 from kvorum_server.gateway import queue_survey
-from tests.kit.cluster import free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.kit.guarded import PASSWORD, guarded_cluster
 from tests.kit.local_node import local_node
 from tests.simulator.scenarios.queues.steps import fail
@@ -73,9 +73,29 @@ async def test_scrape_keeps_names_as_text_and_counts_the_queues_that_it_omits(
         assert (names_in(metrics), metrics["queues_omitted", "error"]) == (set(), 1)
 
 
+async def test_count_that_outlasts_a_scrape_is_reported_by_a_later_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(queue_survey, "SURVEY_SECONDS", 0.1)
+    async with local_node(tmp_path, scan_slice_rows=1) as node:
+        async with AsyncClient(node.config.listen, timeout=WAIT_TIMEOUT_SECONDS) as kv:
+            await kv.queue("long").put_many(["job"] * 10_000)
+
+        async def is_reported():
+            metrics = await scrape(f"http://{node.config.listen}")
+            return metrics.get(("queue_jobs", "long", "waiting")) == 10_000
+
+        await eventually(is_reported, "a scrape reports the queue")
+
+
+async def test_limit_of_the_list_of_queues_keeps_the_first_names(tmp_path):
+    async with local_node(tmp_path) as node, AsyncClient(node.config.listen) as kv:
+        for name in "cab":
+            await kv.queue(name).put("job")
+        assert [queue.name for queue in await kv.queues(limit=2)] == [b"a", b"b"]
+
+
 async def test_listings_and_metrics_have_only_the_queues_that_the_user_may_read(tmp_path):
     port = free_ports(1)[0]
-    options = ("--http-listen", f"127.0.0.1:{port}")
+    options = ("--http-listen", f"127.0.0.1:{port}", "--queue-metrics-users", "a, members")
     async with guarded_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as root:
 
         async def scrape_as(user):
@@ -93,11 +113,18 @@ async def test_listings_and_metrics_have_only_the_queues_that_the_user_may_read(
                 await nothing.queues()
         metrics = await scrape_as("status")
         assert (names_in(metrics), metrics["queues_omitted", "permission"]) == (set(), 3)
+        metrics = await scrape_as("members")
+        assert (len(names_in(metrics)), metrics["queues_omitted", "permission"]) == (3, 0)
+        assert metrics["queue_jobs", "secret", "waiting"] == 1
+        async with cluster.client_of("members") as monitor:
+            with pytest.raises(PermissionDenied):
+                await anext(monitor.queue("secret").jobs())
         await root.grant("status", prefix="team/", read=True)
         assert names_in(await scrape_as("status")) == {"team/mail"}
 
         await root.disable_auth()
         assert len(names_in(await scrape_as("status"))) == 3
+        assert len(names_in(await scrape_as("members"))) == 3
         assert names_in(await scrape(f"http://127.0.0.1:{port}")) == set()
 
 
