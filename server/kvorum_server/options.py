@@ -9,6 +9,7 @@ the value and what is expected.
 import argparse
 import dataclasses
 import difflib
+import itertools
 import re
 import textwrap
 import tomllib
@@ -23,6 +24,7 @@ from kvorum_proto.amounts import amount_of, parse_amount, unit_of
 from kvorum_proto.stray_characters import variable_warnings
 from kvorum_proto.user_files import decode_text, expand_home
 from kvorum_server.config import Config, ConfigError
+from kvorum_server.etcd_options import etcd_hint
 from kvorum_server.initial_cluster import (
     InitialCluster,
     check_name,
@@ -207,16 +209,16 @@ class _Parser(argparse.ArgumentParser):
 
 def _from_flags(arguments: Sequence[str]) -> dict[str, _RawValue]:
     known, unknown = _parser().parse_known_args(arguments)
-    for argument in unknown:
+    for argument, following in itertools.pairwise([*unknown, ""]):
         if not argument.startswith("-"):
             raise ConfigError(
                 f"unexpected argument {argument!r}: options start with --; kvorum-server --help "
                 "lists the options and subcommands"
             )
-        flag = argument.partition("=")[0]
-        raise ConfigError(
-            f"{flag} is not an option" + _suggestion(flag, map(flag_of, [*_OPTIONS, "config"]))
-        )
+        flag, _, value = argument.partition("=")
+        hint = etcd_hint(flag.lstrip("-"), value or following, flag_of)
+        hint = hint or _suggestion(flag, map(flag_of, [*_OPTIONS, "config"]))
+        raise ConfigError(f"{flag} is not an option; {hint}")
     return {name: _RawValue(flag_of(name), value) for name, value in vars(known).items()}
 
 
@@ -245,7 +247,8 @@ def _from_environment(
             word = variable.removeprefix(PREFIX).lower()
             near = _nearest(word, names.values())
             if near:
-                raise ConfigError(f"{variable} is not an option; did you mean {variable_of(near)}?")
+                hint = etcd_hint(word, value, variable_of) or f"did you mean {variable_of(near)}?"
+                raise ConfigError(f"{variable} is not an option; {hint}")
             warn(f"{variable} is not an option and is ignored")
     return given
 
@@ -277,13 +280,14 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
                 "tables; put options at the top level"
             )
         if key not in _OPTIONS:  # a typo would otherwise leave the default in effect
-            raise ConfigError(f"{key} in {path} is not an option" + _suggestion(key, _OPTIONS))
+            hint = etcd_hint(key, value, str) or _suggestion(key, _OPTIONS)
+            raise ConfigError(f"{key} in {path} is not an option; {hint}")
     return {key: _RawValue(f"{key} in {path}", value) for key, value in values.items()}
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
     near = _nearest(word, candidates)
-    return f"; did you mean {near}?" if near else "; kvorum-server --help lists all options"
+    return f"did you mean {near}?" if near else "kvorum-server --help lists all options"
 
 
 def _nearest(word: str, candidates: Iterable[str]) -> str | None:

@@ -25,6 +25,7 @@ SYNC_PART_MAX = 0.1
 
 Slow fsyncs can cause leader changes.
 """
+DEFAULT_LOCK_TTL_MS = 10_000
 CLOCK_SKEW_SECONDS_MAX = 5.0
 UNDO_PART_MIN = 0.5
 """The shortest span of undo history that does not cause a warning, as a fraction of the server
@@ -77,6 +78,15 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
             f"the disk of {node.name} took {sync_ms:,.0f} ms to make writes durable; after "
             f"{node.election_timeout_ms:,} ms of silence a leader is replaced",
             "put its log on a dedicated disk, or raise election_ticks_min and election_ticks_max",
+        )
+    if node.election_timeout_ms >= DEFAULT_LOCK_TTL_MS:
+        yield Problem(
+            "note",
+            f"the election timeout of {node.name} is at least {node.election_timeout_ms / 1000:g} "
+            f"s, so locks with the default ttl of {DEFAULT_LOCK_TTL_MS // 1000} s are lost if a "
+            "leader hangs",
+            "lower election_ticks_min and election_ticks_max, which count ticks of tick_ms, or use "
+            "longer TTLs",
         )
     if node.open_files > FILES_PART_MAX * node.open_files_max:
         yield Problem(

@@ -1,8 +1,9 @@
 """Tests for `risks_of`, which lists warnings about a cluster that is still healthy."""
 
+import inspect
 from dataclasses import replace
 
-from kvorum import Activity, ClusterStatus, NodeStatus, Problem, problems_of
+from kvorum import Activity, AsyncClient, ClusterStatus, NodeStatus, Problem, problems_of
 from kvorum._cluster.risks import BACKUP_DAYS_MAX, DAY_SECONDS, risks_of
 from tests.unit.client.status_setup import group, node
 
@@ -44,6 +45,13 @@ def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
     assert messages_of(healthy(1, open_files=900, open_files_max=1000))[0].startswith(
         "critical: n1 has 900"
     )
+
+
+def test_election_timeout_beyond_the_default_lock_ttl_is_noted() -> None:
+    ttl_ms = 1000 * inspect.signature(AsyncClient.lock).parameters["ttl"].default
+    assert messages_of(healthy(1, election_timeout_ms=ttl_ms - 1)) == []
+    (note,) = messages_of(healthy(1, election_timeout_ms=ttl_ms))
+    assert note.startswith("note: the election timeout of n1 is at least 10 s")
 
 
 def test_nearly_used_and_differing_storage_quotas_are_reported() -> None:

@@ -1,12 +1,14 @@
 """Loading a Config from flags, environment and file, and the error messages."""
 
 import dataclasses
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import pytest
 
 from kvorum_server.config import MIB, Config, ConfigError
+from kvorum_server.etcd_options import EQUIVALENTS
 from kvorum_server.options import (
     CHOICES,
     FILE_BYTES_MAX,
@@ -17,6 +19,7 @@ from kvorum_server.options import (
     unit_of,
     variable_of,
 )
+from tests.kit.docs import ROOT
 
 NAMES = [option.name for option in dataclasses.fields(Config)]
 
@@ -158,6 +161,23 @@ def test_toml_array_is_accepted_for_list_options(tmp_path: Path) -> None:
         assert "must be a non-empty quoted string without a comma" in reason(["--config", file])
 
 
+def test_hint_for_an_option_of_etcd_converts_the_unit(tmp_path: Path) -> None:
+    for arguments in (["--election-timeout=5000"], ["--election-timeout", "5000"]):
+        flags = re.findall(r"--\S+=\d+", reason(arguments))
+        assert load(flags, {}).election_timeout_ms == 5000
+    assert "--heartbeat-ticks; the unit is ticks" in reason(["--heartbeat-interval"])
+    file = write(tmp_path / "node.toml", "heartbeat-interval = 500\n")
+    assert "use heartbeat_ticks=20;" in reason(["--config", file])
+    assert "KVORUM_ELECTION_TICKS_MIN=200" in reason([], {"KVORUM_ELECTION_TIMEOUT": "5000"})
+
+
+def test_migration_guide_has_each_option_of_etcd_with_its_equivalent() -> None:
+    rows = (ROOT / "docs/guide/from-etcd.md").read_text("utf-8").splitlines()
+    for name, equivalent in EQUIVALENTS.items():
+        assert hasattr(Config(), equivalent)
+        assert any(flag_of(name) in row and flag_of(equivalent) in row for row in rows), name
+
+
 def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "tick-ms = 5\n")
     assert reason(["--tick-m", "5"]) == "--tick-m is not an option; did you mean --tick-ms?"
@@ -212,7 +232,7 @@ def test_variables_of_an_image_are_ignored_with_a_warning(variable: str) -> None
 @pytest.mark.parametrize(
     ("variable", "suggestion"),
     [
-        ("KVORUM_DATA_DIR", "KVORUM_DATA"),
+        ("KVORUM_DATA_PATH", "KVORUM_DATA"),
         ("KVORUM_LISTEN_ADDRESS", "KVORUM_LISTEN"),
         ("KVORUM_LOGLEVEL", "KVORUM_LOG_LEVEL"),
         ("KVORUM_CONF", "KVORUM_CONFIG"),

@@ -1,0 +1,56 @@
+"""Hints for the options of etcd, whose nearest name in kvorum often has another unit."""
+
+from collections.abc import Callable, Mapping
+
+from kvorum_server.config import Config
+
+EQUIVALENTS: Mapping[str, str] = {
+    "data_dir": "data",
+    "listen_client_urls": "listen",
+    "listen_peer_urls": "listen",
+    "advertise_client_urls": "advertise",
+    "initial_advertise_peer_urls": "advertise",
+    "listen_metrics_urls": "http_listen",
+    "cert_file": "tls_certificate",
+    "key_file": "tls_key",
+    "trusted_ca_file": "tls_ca",
+    "election_timeout": "election_ticks_min",
+    "heartbeat_interval": "heartbeat_ticks",
+    "auth_token_ttl": "token_lifetime_ms",
+    "auto_compaction_retention": "history_age_ms",
+    "quota_backend_bytes": "storage_quota_bytes",
+    "max_request_bytes": "value_bytes_max",
+    "max_txn_ops": "transaction_operations_max",
+    "snapshot_count": "checkpoint_entries",
+}
+_UNITS: Mapping[str, str] = {"auth_token_ttl": "s", "auto_compaction_retention": "h"}
+"""The unit of a plain number in etcd, where kvorum's option would assume milliseconds."""
+
+
+def etcd_hint(name: str, value: object, spell: Callable[[str], str]) -> str | None:
+    """Return what to write instead of etcd's option `name`, or None if etcd has no such option.
+
+    `spell` converts an option's name to the form that the user has written, such as a flag.
+
+    >>> etcd_hint("auth-token-ttl", 300, str)
+    "instead of etcd's option, use token_lifetime_ms=300s"
+    """
+    name = name.lower().replace("-", "_")
+    if name not in EQUIVALENTS:
+        return None
+    hint = f"instead of etcd's option, use {spell(EQUIVALENTS[name])}"
+    text = str(value)
+    number = int(text) if text.isdecimal() and len(text) < 10 else None
+    if name in ("election_timeout", "heartbeat_interval"):
+        tick_ms = Config().tick_ms
+        if number is not None:
+            ticks = max(1, round(number / tick_ms))
+            hint += f"={ticks}"
+            if name == "election_timeout":  # etcd waits for up to twice its timeout
+                hint += f" and {spell('election_ticks_max')}={2 * ticks}"
+        return f"{hint}; the unit is ticks, of {tick_ms} ms by default"
+    if name in _UNITS and number is not None:
+        hint += f"={number}{_UNITS[name]}"
+        if name == "auto_compaction_retention":
+            hint += f", or {spell('history_revisions_max')}={number} for etcd's mode 'revision'"
+    return hint + (", with HOST:PORT instead of a URL" if name.endswith("_urls") else "")
