@@ -4,12 +4,14 @@ import asyncio
 import fnmatch
 import os
 import re
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 import yaml
 
@@ -97,6 +99,7 @@ class ComposeCluster(Cluster):
             service = self._services[node.name]
             own = [word.replace("/tls/", f"{self.tls}/") for word in service["command"]]
             optional = service["environment"]["KVORUM_TLS_CLIENT_CERTIFICATES"]
+            own += ["--queue-metrics-users", service["environment"]["KVORUM_QUEUE_METRICS_USERS"]]
             ca = f"--tls-ca={self.tls}/ca.pem"
             node.start(*own, ca, f"--tls-client-certificates={optional}")
 
@@ -147,6 +150,19 @@ async def test_compose_cluster_enables_tls_and_auth(composed: ComposeCluster) ->
         assert len(await watcher.members()) == 3
         with pytest.raises(PermissionDenied, match="may read the key 'a'"):
             await watcher.get("a")
+        await admin.queue("mail").put("job")
+    context = ssl.create_default_context(cafile=composed.tls / "ca.pem")
+    context.load_cert_chain(composed.tls / "prometheus.pem", composed.tls / "prometheus.key")
+
+    async def reports_queue() -> bool:
+        async with aiohttp.ClientSession() as http:
+            pages = [
+                await (await http.get(f"https://{node.address}/metrics", ssl=context)).text()
+                for node in composed.nodes
+            ]
+        return 'kvorum_queue_jobs{queue="mail",state="waiting"} 1.0' in "".join(pages)
+
+    await eventually(reports_queue, "the user of Prometheus gets the metrics of the queue")
 
 
 def test_docker_build_context_contains_only_sources() -> None:

@@ -348,7 +348,11 @@ def forked() -> Iterator[None]:
 @pytest.mark.usefixtures("forked")
 async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path: Path) -> None:
     need("prometheus")
-    async with guarded_cluster(tmp_path) as cluster, watching(cluster, tmp_path) as prometheus:
+    options = ("--queue-metrics-users", "status")
+    async with (
+        guarded_cluster(tmp_path, options=options) as cluster,
+        watching(cluster, tmp_path) as prometheus,
+    ):
         leader = await cluster.leader()
         follower = next(node for node in cluster.nodes if node is not leader)
         async with AsyncClient(
@@ -357,7 +361,6 @@ async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path:
             await kv.put("key", "a follower redirects this put, which counts as a rejection")
         await prometheus.wait_for("KvorumNoBackup")
         async with cluster.certified("root") as kv:
-            await kv.grant("status", "mail", read=True)
             await kv.queue("mail").put("job", delay=3600)
             await kv.backup(io.BytesIO())
             report = RecordArchive(location="/a", time_us=1, interval_seconds=10)
