@@ -11,7 +11,6 @@ from contextlib import suppress
 from functools import partial
 
 from kvorum._errors import Stopped
-from kvorum._interrupts import is_interrupt
 from kvorum._io.logger import LOGGER
 from kvorum._io.loop_thread import LoopThread
 from kvorum._recipes.outages import is_outage_or_loss, underlying_interrupt
@@ -50,7 +49,7 @@ class Worker:
                 async with take() as job:
                     self._job_id = job.id
                     if inspect.isawaitable(result := function(job)):
-                        await result
+                        await _run_in_own_task(result)
             except Exception as error:
                 if task.cancelling() > cancellations:  # the cleanup after a cancellation has failed
                     raise asyncio.CancelledError from error
@@ -86,8 +85,6 @@ class Worker:
     def _handle(self, error: Exception) -> float:
         """Log `error` and return the pause before the next take, or raise `error`."""
         name = self._deliveries.name
-        if is_interrupt(error):
-            raise error
         if self._job_id is not None:
             # If the error needs a restart, the next take raises it too.
             LOGGER.error("job %d of the queue %s has failed", self._job_id, name, exc_info=error)
@@ -98,7 +95,7 @@ class Worker:
             return 0.0
         if not is_outage_or_loss(error):
             raise error
-        LOGGER.warning("cannot take a job from the queue %s, retrying: %s", name, error)
+        LOGGER.error("cannot take a job from the queue %s, retrying: %s", name, error)
         self._backoff = min(max(2 * self._backoff, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
         return self._backoff
 
@@ -106,3 +103,20 @@ class Worker:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await until_set(self._stop or asyncio.Event())
+
+
+async def _run_in_own_task(work: Awaitable[object]) -> None:
+    """Await `work`, so that only a cancellation from outside ends the worker's task.
+
+    A job can leak cancellations: a failing `asyncio.TaskGroup` does so before Python 3.13, and so
+    does awaiting a cancelled task.
+    """
+    worker = asyncio.current_task()
+    assert worker is not None, "methods of the SDK run in tasks"
+    cancellations = worker.cancelling()
+    try:
+        await asyncio.ensure_future(work)
+    except asyncio.CancelledError as error:
+        if worker.cancelling() > cancellations:
+            raise
+        raise RuntimeError("the job's function was cancelled, but not its worker") from error

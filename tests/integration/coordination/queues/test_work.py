@@ -102,7 +102,7 @@ async def test_every_job_is_done_once_through_sigterm_a_failover_and_an_outage(t
             for node in cluster.nodes:
                 if node.running:
                     node.kill()
-            await asyncio.sleep(4)  # longer than the client's timeout and the queue's ttl
+            await read_until(second.stderr, "cannot take a job")
             cluster.start()
             await put("restart")
             async with cluster.client() as kv:
@@ -161,3 +161,25 @@ def test_blocking_client_does_not_finish_the_job_of_an_async_function(cluster):
             queue.work(process)
         queue.work(wrapper, stop=stop)
         assert queue.clear() == 1
+
+
+def test_time_limit_of_a_signal_handler_fails_only_its_job(cluster):
+    stop = threading.Event()
+
+    def time_out(number, frame):
+        raise TimeoutError
+
+    def process(job):
+        if job.text == "slow":
+            signal.raise_signal(signal.SIGUSR1)
+        stop.set()
+
+    previous = signal.signal(signal.SIGUSR1, time_out)
+    try:
+        with Client(cluster.endpoints) as kv:
+            queue = kv.queue("limited", deliveries_max=1)
+            queue.put_many(["slow", "fast"])
+            queue.work(process, stop=stop)
+            assert (queue.size(), queue.clear("failed")) == (0, 1)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)

@@ -53,6 +53,35 @@ def test_cancellation_ends_the_loop_although_the_cleanup_fails():
     run_client(program, partitions=1)
 
 
+@pytest.mark.parametrize("cause", ["task group", "cancelled child", "lost job"])
+def test_cancellation_within_a_job_does_not_end_the_loop(cause):
+    async def fail():
+        raise ValueError("the child has failed")
+
+    async def program(kv):
+        queue, stop = kv.queue("q", deliveries_max=1, cancel_on_loss=True), asyncio.Event()
+
+        async def process(job):
+            if job.text == "last":
+                stop.set()
+            elif cause == "task group":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fail())
+            elif cause == "cancelled child":
+                child = asyncio.create_task(asyncio.sleep(1))
+                child.cancel()
+                await child
+            else:
+                await queue.remove(job.id)
+                await asyncio.Event().wait()
+
+        await queue.put_many(["first", "last"])
+        await queue.work(process, stop=stop)
+        assert await states(queue) == ([] if cause == "lost job" else [(b"first", "failed", 1)])
+
+    run_client(program, partitions=1)
+
+
 def test_closing_the_client_ends_the_loop():
     async def program(kv):
         working = asyncio.create_task(kv.queue("q").work(print))
