@@ -14,7 +14,6 @@ _IMPORTED_NAME = re.compile(r"[\w.-]+")
 _DOUBLE_QUOTED = re.compile(r'[^=]*=\s*"')
 _NOT_TEXT = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\udc80-\udcff]")
 """Control characters other than tab and line feed, and the bytes that are not UTF-8."""
-_SHOWN_CHARACTERS_MAX = 40
 
 
 def read_env(text: str, first_line: int, remedy: str) -> Iterator[tuple[int, bytes, bytes]]:
@@ -34,11 +33,8 @@ def read_env(text: str, first_line: int, remedy: str) -> Iterator[tuple[int, byt
             continue
         name, value = binding.key, binding.value
         if name is None or value is None or not _IMPORTED_NAME.fullmatch(name):
-            # The rest of the line may be a secret.
-            start = source.partition("=")[0].partition("\n")[0][:_SHOWN_CHARACTERS_MAX]
-            raise InputError(
-                line, f"the line that starts with {start!r} is not NAME=VALUE; {remedy}"
-            )
+            # The message omits the line, which may have a secret.
+            raise InputError(line, f"expected NAME=VALUE; {remedy}")
         if _DOUBLE_QUOTED.match(source):
             value = next(parse_stream(io.StringIO(_without_shell_escapes(source)))).value or ""
         try:

@@ -48,7 +48,8 @@ def test_file_is_read_without_expanding_variables(encoding, ending):
 
 
 @pytest.mark.parametrize(
-    "bad", [b"NAME", b"NAME: 1", b'NAME="secret', b"NAME='a' secret", b'"NAME"=1', b"=1", b"N=\xfc"]
+    "bad",
+    [b"NAME", b"NAME: secret", b'NAME="secret', b"NAME='a' secret", b'"NAME"=1', b"=1", b"N=\xfc"],
 )
 def test_unreadable_line_is_reported_with_its_number_but_not_its_value(bad):
     with pytest.raises(InputError) as raised:
