@@ -6,6 +6,7 @@ from kvorum_server.config import Config
 
 EQUIVALENTS: Mapping[str, str] = {
     "data_dir": "data",
+    "initial_cluster_state": "join",
     "listen_client_urls": "listen",
     "listen_peer_urls": "listen",
     "advertise_client_urls": "advertise",
@@ -36,6 +37,10 @@ def etcd_hint(name: str, value: object, spell: Callable[[str], str]) -> str | No
     "instead of etcd's option, use token_lifetime_ms=300s"
     """
     name = name.lower().replace("-", "_")
+    if name in ("election_timeout_ms", "heartbeat_interval_ms"):  # in the style of kvorum's names
+        name = name.removesuffix("_ms")
+    if name == "initial_cluster_token":
+        return "omit etcd's option, because a new cluster gets a random id"
     if name not in EQUIVALENTS:
         return None
     hint = f"instead of etcd's option, use {spell(EQUIVALENTS[name])}"
@@ -53,4 +58,8 @@ def etcd_hint(name: str, value: object, spell: Callable[[str], str]) -> str | No
         hint += f"={number}{_UNITS[name]}"
         if name == "auto_compaction_retention":
             hint += f", or {spell('history_revisions_max')}={number} for etcd's mode 'revision'"
+    if name == "initial_cluster_state":
+        return f"{hint} for a node that joins an existing cluster, and nothing for a new cluster"
+    if name == "max_request_bytes":
+        return f"{hint} and {spell('request_bytes_max')}"
     return hint + (", with HOST:PORT instead of a URL" if name.endswith("_urls") else "")

@@ -246,10 +246,11 @@ def _from_environment(
         ):
             word = variable.removeprefix(PREFIX).lower()
             near = _nearest(word, names.values())
+            hint = etcd_hint(word, value, variable_of)
             if near:
-                hint = etcd_hint(word, value, variable_of) or f"did you mean {variable_of(near)}?"
+                hint = hint or f"did you mean {variable_of(near)}?"
                 raise ConfigError(f"{variable} is not an option; {hint}")
-            warn(f"{variable} is not an option and is ignored")
+            warn(f"{variable} is not an option and is ignored" + (f"; {hint}" if hint else ""))
     return given
 
 

@@ -162,7 +162,7 @@ def test_toml_array_is_accepted_for_list_options(tmp_path: Path) -> None:
 
 
 def test_hint_for_an_option_of_etcd_converts_the_unit(tmp_path: Path) -> None:
-    for arguments in (["--election-timeout=5000"], ["--election-timeout", "5000"]):
+    for arguments in (["--election-timeout-ms=5000"], ["--election-timeout", "5000"]):
         flags = re.findall(r"--\S+=\d+", reason(arguments))
         assert load(flags, {}).election_timeout_ms == 5000
     assert "--heartbeat-ticks; the unit is ticks" in reason(["--heartbeat-interval"])
