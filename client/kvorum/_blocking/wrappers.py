@@ -74,8 +74,8 @@ def derive(
     """
 
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
-        given = [_for_loop(value) for value in args]
-        named = {key: _for_loop(value) for key, value in kwargs.items()}
+        given = [_for_loop(value) for value in args] if args else args
+        named = {key: _for_loop(value) for key, value in kwargs.items()} if kwargs else kwargs
         local = self._activate() if acquires else self._local()
         return run(local, local._bind(method, given, named))
 

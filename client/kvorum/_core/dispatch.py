@@ -161,6 +161,9 @@ class Dispatcher:
             if link.dialable(now):
                 self._dial(link, now)
 
+    def is_idle(self) -> bool:
+        return not self.pending.calls
+
     def wake_at(self) -> float | None:
         """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         if not self.pending.calls:

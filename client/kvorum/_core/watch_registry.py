@@ -241,6 +241,10 @@ class WatchRegistry:
         links, self._to_open = self._to_open, []
         return links
 
+    def is_idle(self) -> bool:
+        """Return False, because a watch waits for events all the time."""
+        return False
+
     def wake_at(self) -> float | None:
         """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         wakes = [

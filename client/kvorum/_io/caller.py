@@ -330,6 +330,8 @@ class Caller:
         If a write succeeded, here or earlier (`has_written`), the errors in `INTERRUPTIONS` become
         `UnknownOutcome`, because they would claim that nothing was written.
         """
+        if len(calls) == 1 and not has_written:
+            return [await self.finish(calls[0])]
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
         if not errors:

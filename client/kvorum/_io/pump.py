@@ -30,6 +30,7 @@ from kvorum._errors import InvalidRequest, WrongLoop
 from kvorum._io.channel import UNAUTHENTICATED, Connect, DirectStream, FrameStream, Stream, explain
 from kvorum._io.countdown import StepCounter
 from kvorum._io.lookups import Lookups
+from kvorum._io.loop_runner import background_loop
 from kvorum_proto.kv_pb2 import (
     ClientFrame,
     ClientHello,
@@ -96,6 +97,10 @@ class Core(Protocol[Frame_contra]):
 
     def received(self, link: Link, frame: Frame_contra, now: float) -> None:
         """Handle `frame`, or raise `ProtocolViolation`."""
+        ...
+
+    def is_idle(self) -> bool:
+        """Return whether there is nothing to send or to wait for."""
         ...
 
     def broken(self, link: Link, reason: str, now: float) -> None:
@@ -191,6 +196,7 @@ class Pump(Generic[Frame]):
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
+        self._is_in_background = background_loop() is not None
 
     # --- Client interface ---
 
@@ -396,8 +402,13 @@ class Pump(Generic[Frame]):
             return await stream.read()
 
     def _receive(self, link: Link, data: bytes) -> None:
-        self._core.received(link, self._frame.FromString(data), self.loop.time())
-        self.flush_soon()
+        frame = self._frame.FromString(data)
+        self._core.received(link, frame, self.loop.time())
+        # In an application's loop, this flush also sends the request that follows a response. The
+        # next request of a blocking client comes later, from another thread.
+        may_skip = self._is_in_background and self._core.is_idle()
+        if not may_skip or link.unwanted or frame.HasField("hello"):
+            self.flush_soon()
 
     async def _write(self, stream: FrameStream, outbox: FrameQueue) -> None:
         """Write the frames of `outbox` until the stream breaks, which the reading task reports."""

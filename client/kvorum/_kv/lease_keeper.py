@@ -175,7 +175,9 @@ class LeaseKeeper:
         revoking = self.drop(kept_leases)
         if not revoking:
             return []
-        await asyncio.wait(revoking, timeout=max(seconds, 0.0))
+        # A revocation ends at the client's timeout, so a later expiry needs no timer.
+        timeout = None if seconds > self.caller.timeout else max(seconds, 0.0)
+        await asyncio.wait(revoking, timeout=timeout)
         deleting = []
         for future, kept_lease in revoking.items():
             if not future.done() or future.cancelled():

@@ -144,13 +144,9 @@ class Watch:
         """
         self._connections.check_process()
         if self._reader is None:
-            if self._start_task is None or self._start_task.cancelled():
-                self._start_task = asyncio.ensure_future(self._find_start_revisions())
-                self._start_task.add_done_callback(ignore_error)
-            start_task = self._start_task
-            await asyncio.wait((start_task,))
-            self._start_task = None
-            start_revisions = start_task.result()
+            # With `from_revision`, every call finds the same revisions, so none needs a task.
+            find = self._find_start_revisions if self._from_revision else self._find_revisions_once
+            start_revisions = await find()
             pump = self._connections.watch_pump()
             self._pump = pump
             if self._reader is None:  # another task may have started the watch during the wait
@@ -169,6 +165,16 @@ class Watch:
                 "this watch's 'places' attribute (its saved position) as from_revision"
             )
         return self._reader, self._pump
+
+    async def _find_revisions_once(self) -> dict[int, int]:
+        """Find the start in a task, which outlasts a cancelled caller and serves the next one."""
+        if self._start_task is None or self._start_task.cancelled():
+            self._start_task = asyncio.ensure_future(self._find_start_revisions())
+            self._start_task.add_done_callback(ignore_error)
+        start_task = self._start_task
+        await asyncio.wait((start_task,))
+        self._start_task = None
+        return start_task.result()
 
     async def _revisions(self, timeout: Duration | None) -> dict[int, int]:
         """Return the revision of each watched group, including all acknowledged writes."""
