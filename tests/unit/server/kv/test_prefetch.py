@@ -33,7 +33,7 @@ COMMANDS = {
     "failed values": {"txn": {"compares": [ALL | {"relation": Compare.EQUAL, "value": b"x"}]}},
     "whole compare": {"txn": {"compares": [TRUE | ALL]}},
     "pages": {"txn": {"success": [{"range": part} for part in PARTS]}},
-    "limit": {"txn": {"success": [{"range": ALL | {"limit": 2}}]}},
+    "limit": {"txn": {"success": [{"range": ALL | {"limit": 20}}]}},
 }
 
 
@@ -99,8 +99,12 @@ def test_free_lock_needs_no_prefetch_and_no_scan(harness):
         harness.machine.apply(harness.entry(command))
         harness.overlay.flush()
     assert harness.engine.scans == 0
-    harness.apply(acquisition(101))
-    assert harness.machine.prefetch([acquisition(102)]) is not None
+
+
+def test_only_a_few_short_scans_run_without_a_prefetch(harness):
+    harness.apply(acquisition(100))
+    assert harness.machine.prefetch([acquisition(101)]) is None
+    assert harness.machine.prefetch([acquisition(101 + n) for n in range(4)]) is not None
 
 
 def test_lock_that_this_turn_has_released_needs_no_prefetch_and_no_scan(harness):
