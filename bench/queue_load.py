@@ -3,7 +3,7 @@
 JOB is a `Job` as JSON. Each worker adds a job to QUEUE and takes one. With TARGET, it forwards that
 job in a transaction, and then finishes a job of TARGET in a second one. These workloads use only
 the API of release 0.5, so that it can be the baseline. The operation "lookup" instead reads one job
-at the end of QUEUE by its id.
+at the end of QUEUE by its id, and "drain" only takes jobs from a backlog.
 """
 
 import contextlib
@@ -19,11 +19,18 @@ from kvorum_cli.commands.closed_loop import Samples, run_workers
 
 CLIENTS = 4
 TIMEOUT_SECONDS = 60
+BACKLOG_PER_SECOND = 5000
+"""The jobs that "drain" adds for each second of its round, which no consumer can exhaust."""
 
 
 async def _plain(queue: Queue) -> None:
     await queue.put("job")
     async with queue.take():
+        pass
+
+
+async def _take(queue: Queue) -> None:
+    async with queue.take(timeout=TIMEOUT_SECONDS):
         pass
 
 
@@ -52,6 +59,10 @@ async def _measure(endpoints: str, job: Job, names: list[str]) -> Measurement:
                 job_id = await source.put("job")
                 stack.push_async_callback(source.remove, job_id)
                 calls.append(partial(_lookup, source, job_id))
+            elif job.operation == "drain":
+                wanted = round(BACKLOG_PER_SECOND * (job.warm_up_seconds + job.seconds))
+                await source.put_many(["job"] * (wanted - await source.size()))
+                calls.append(partial(_take, source))
             elif targets:
                 calls.append(partial(_pipeline, kv, source, *targets))
             else:

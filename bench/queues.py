@@ -20,6 +20,8 @@ from tests.kit.cluster import Cluster, python_path
 ROWS = (
     Row("job-1", "plain", 1, "baseline"),
     Row("job-8", "plain", 8, "baseline"),
+    Row("drain-1", "drain", 1, "baseline"),
+    Row("drain-8", "drain", 8, "baseline"),
     Row("backlog-1", "plain", 1, "empty queue"),
     Row("backlog-8", "plain", 8, "empty queue"),
     Row("lookup-1", "lookup", 1, "empty queue"),
@@ -54,7 +56,7 @@ async def measure(
                 if old is None:
                     log(f"skipping {row.name}: it needs --baseline")
                     continue
-                sides = partial(run, system, "plain"), partial(run, old, "plain")
+                sides = partial(run, system, row.operation), partial(run, old, row.operation)
             elif row.operation == "lookup":
                 if not await kv.queue("{a}long").size():
                     await kv.queue("{a}long").put_many(["waiting"] * settings.keys)

@@ -29,7 +29,7 @@ from kvorum._kv.jobs import Completion
 from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, Granted, NotEmpty, contend, send_grant, while_held
-from kvorum._recipes.mirror import mirrored, read_state, until_deleted
+from kvorum._recipes.mirror import Mirror, mirrored, read_state, until_deleted
 from kvorum._recipes.queues.keys import DIGITS, WATCHERS, Keys, match
 from kvorum._recipes.queues.schedule import FIRST_READ_SHARE
 from kvorum._recipes.queues.timer import TakeTimer
@@ -46,6 +46,10 @@ limit by 50%.
 """
 CANDIDATES = 4
 """The number of free jobs that a direct claim tries, because concurrent consumers compete."""
+LONE_CLAIMS = 8
+"""After this many consecutive claims without a sign of another consumer, a direct claim reads and
+tries only the first job. The nodes would otherwise scan, parse and check the others in vain.
+"""
 
 _RANGE_UNLESS_LOCKED = replace(RANGE, waits_for_locks=False)
 _TXN_UNLESS_FULL = replace(TXN, waits_for_space=False)
@@ -76,6 +80,7 @@ class Claims:
         """Whether to try a direct claim first. It is False after a take had to wait, because the
         attempt would probably waste a read.
         """
+        self._lone_claims = 0
 
     async def claim(self, timer: TakeTimer) -> Taken | None:
         """Claim a job, and leave `timer` paused. Return None if the lease is lost."""
@@ -99,11 +104,8 @@ class Claims:
         """Claim a free job with one read and one write. Return None if the caller must register."""
         client = self._client
         keys = self._keys
-        seconds = FIRST_READ_SHARE * client.caller.seconds(None)
         try:
-            lines = await read_state(
-                client, keys.lines, limit=self._keys_read, timeout=seconds, ignores_locks=True
-            )
+            lines = await self._read_line()
         except (Unavailable, DeadlineExceeded, Locked):
             return None
         # This consumer has no key, so pass one that sorts after those of all registered consumers.
@@ -131,13 +133,29 @@ class Claims:
         try:
             holder, results, depth = await self._send_with_name(send)
         except (NotEmpty, LimitExceeded):
+            self._lone_claims = 0
             # Other consumers were faster, or the nested claims exceed the cluster's limits on the
             # size of a txn. A registered consumer sends one claim at a time.
             return None
         except (DeadlineExceeded, Locked):
             timer.begin()  # a stalled transaction must not suspend the caller's timeout
             return None
+        self._lone_claims = 0 if depth else self._lone_claims + 1
         return self._taken(holder, holder.token, candidates[depth], results)
+
+    async def _read_line(self) -> Mirror:
+        """Read the front of the line for a direct claim."""
+        client = self._client
+        seconds = FIRST_READ_SHARE * client.caller.seconds(None)
+        read = partial(read_state, client, self._keys.lines, timeout=seconds, ignores_locks=True)
+        was_alone = self._lone_claims >= LONE_CLAIMS
+        lines = await read(limit=1 if was_alone else self._keys_read)
+        # The keys of waiting consumers and of claims sort before those of the jobs.
+        if lines and min(lines) < self._keys.job:
+            self._lone_claims = 0
+            if was_alone:
+                lines = await read(limit=self._keys_read)
+        return lines
 
     async def _take_in_turn(
         self, timer: TakeTimer, report_position: Callable[[int], None]
