@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from dataclasses import replace
+from dataclasses import astuple, replace
 
 import pytest
 
@@ -63,7 +63,7 @@ def test_index_behaves_like_the_table_in_memory():
             else:
                 leases.roll_back() if draw.random() < 0.3 else leases.end_transaction()
             table.finish()
-            listed = [(identity, lease[:6]) for identity, lease in leases.above(0)]
+            listed = [(identity, astuple(lease)[:6]) for identity, lease in leases.above(0)]
             owned = sorted(leases.owned_by(leases.users())), leases.owned_keys(1)
             states.append((listed, sorted(leases.due(10 * step)), len(leases), owned))
         assert states[0] == states[1]
