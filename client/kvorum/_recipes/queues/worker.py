@@ -50,7 +50,7 @@ class Worker:
                     self._job_id = job.id
                     if inspect.isawaitable(result := function(job)):
                         await _run_in_own_task(result)
-            except Exception as error:
+            except Exception as error:  # logged, or raised again
                 if task.cancelling() > cancellations:  # the cleanup after a cancellation has failed
                     raise asyncio.CancelledError from error
                 await self._pause(self._handle(error))
