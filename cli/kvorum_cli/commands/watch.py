@@ -68,9 +68,9 @@ def _is_valid_position(group: str, revision: object) -> bool:
     kvorum watch greeting
     kvorum watch --prefix config/ --from 1
     kvorum watch config --limit 1 && echo "it has changed"
+    kvorum watch --prefix upstream/ --batch --exec ./render-and-reload
     kvorum watch app.conf --present --only put --exec \\
     'cat > /etc/app.conf.new && mv /etc/app.conf.new /etc/app.conf && systemctl reload app'
-    kvorum watch --prefix upstream/ --batch --exec ./render-and-reload
     """,
 )
 @click.argument("key", required=False)
