@@ -198,8 +198,13 @@ async def test_floods_of_frames_are_bounded(tmp_path: Path, kind: str) -> None:
     async with check_bounded(tmp_path, REQUESTS_MIB) as harness:
         for client in await harness.connect(8):
             flood_of(kind, client)
-            await client.round_trip()
-            assert client.is_lost == (kind not in ("resets", "headers"))
+            is_abusive = kind not in ("resets", "headers")
+            if is_abusive:
+                # A round trip could end with the acknowledgement of an early ping of the flood.
+                await client.wait_until(lambda: False)
+            else:
+                await client.round_trip()
+            assert client.is_lost == is_abusive
 
 
 async def test_silent_and_slow_connections_are_closed(tmp_path: Path) -> None:
