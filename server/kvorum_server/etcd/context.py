@@ -203,8 +203,8 @@ def check_size(message: bytes, backend: Backend) -> None:
 def unary(
     kind: type[M], handler: Callable[[Context, M], Awaitable[Any]], *, is_stepped: bool = False
 ) -> EtcdMethod:
-    """Wrap `handler` as a method with one request, of type `kind`, and one response. Each call
-    counts against the limit on calls in flight.
+    """Wrap `handler` as a method with one request, of type `kind`, and one response, which it
+    may return encoded. Each call counts against the limit on calls in flight.
     """
 
     async def serve(context: Context) -> None:
@@ -215,7 +215,8 @@ def unary(
             response = await handler(context, parse(kind, message))
         finally:
             context.end_call()
-        context.exchange.respond(response.SerializeToString())
+        encoded = response if isinstance(response, bytes) else response.SerializeToString()
+        context.exchange.respond(encoded)
 
     return EtcdMethod(serve, is_stepped=is_stepped)
 

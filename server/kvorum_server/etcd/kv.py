@@ -31,14 +31,16 @@ class KvService:
     def __init__(self, config: Config, reclaims: ReclaimService) -> None:
         self._reclaims = reclaims
         self._reader = RangeReader(config)
-        self.range = self._reader.range
         self.methods: dict[str, EtcdMethod] = {
-            "Range": unary(etcd.RangeRequest, self.range, is_stepped=True),
+            "Range": unary(etcd.RangeRequest, self._reader.range, is_stepped=True),
             "Put": unary(etcd.PutRequest, self.put, is_stepped=True),
             "DeleteRange": unary(etcd.DeleteRangeRequest, self.delete_range, is_stepped=True),
             "Txn": unary(etcd.TxnRequest, self.txn, is_stepped=True),
             "Compact": unary(etcd.CompactionRequest, self.compact),
         }
+
+    async def range(self, context: Context, request: etcd.RangeRequest) -> etcd.RangeResponse:
+        return etcd.RangeResponse.FromString(await self._reader.range(context, request))
 
     async def put(self, context: Context, request: etcd.PutRequest) -> etcd.PutResponse:
         batch = wire.CommandBatch()

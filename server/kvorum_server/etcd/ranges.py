@@ -144,7 +144,8 @@ class RangeReader:
         self.medium_reads = asyncio.Semaphore(MEDIUM_READS_MAX)
         self.large_read = asyncio.Lock()
 
-    async def range(self, context: Context, request: etcd.RangeRequest) -> etcd.RangeResponse:
+    async def range(self, context: Context, request: etcd.RangeRequest) -> bytes:
+        """Return the encoded ``RangeResponse`` for `request`."""
         start, end = context.keyspace.stored_range(request.key, request.range_end)
         # A plain read of one key needs no pages and no `MemoryReservation`.
         if not (
@@ -170,7 +171,7 @@ class RangeReader:
         request: etcd.RangeRequest,
         span: Span,
         reservation: MemoryReservation,
-    ) -> etcd.RangeResponse | None:
+    ) -> bytes | None:
         """Try once to read the key range `span`, and return the response. Return None if the caller
         must retry, because memory is short or the revision was compacted during the read.
         """
@@ -186,8 +187,7 @@ class RangeReader:
         if not context.exchange.can_send(selection.size_bytes) or lacks_slot:
             return None
         if not page.next_key:
-            selection.finish()
-            return response
+            return selection.encode()
         pinned = Span(span.start, span.end, span.revision or page.revision)
         try:
             await self._read_rest(context, pinned, page, selection, reservation)
@@ -197,8 +197,7 @@ class RangeReader:
             if span.revision:
                 raise
             return None  # the client wants the current revision, so start again at a newer one
-        selection.finish()
-        return response
+        return selection.encode()
 
     async def fill_from_history(self, context: Context, reads: Sequence[MissingRead]) -> None:
         """Complete the large and past-revision `reads` of a txn that has already run."""
@@ -280,7 +279,7 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
     return await context.query(query)
 
 
-async def _read_key(context: Context, request: etcd.RangeRequest, key: bytes) -> etcd.RangeResponse:
+async def _read_key(context: Context, request: etcd.RangeRequest, key: bytes) -> bytes:
     keyspace = context.keyspace
     exchange = context.exchange
     query = wire.Query()
@@ -298,11 +297,13 @@ async def _read_key(context: Context, request: etcd.RangeRequest, key: bytes) ->
             keyspace.fill_key_value(target, found.item)
             if request.keys_only:
                 target.value = b""
-        size_bytes = response.ByteSize()
+        encoded: bytes = response.SerializeToString()
+        size_bytes = len(encoded)
         if exchange.can_send(size_bytes):
-            return response
+            return encoded
         # Drop every reference to the value, because any number of calls may wait.
         found, response, target = wire.GetResult(), etcd.RangeResponse(), etcd.KeyValue()
+        encoded = b""
         await exchange.wait_for_capacity(size_bytes)
         context.backend.check_credentials("etcdserverpb.KV/Range")
 

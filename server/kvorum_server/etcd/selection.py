@@ -56,6 +56,11 @@ class RangeSelection:
         self._has_filters = has_filters(request)
         self._candidates: list[etcd.KeyValue] = []
         """The items to sort. Those that sort beyond the limit are dropped from time to time."""
+        self._pages: list[bytes] = []
+        """The encoded items that follow ``response.kvs``. Decoding a page and encoding it again
+        would copy its values four times.
+        """
+        self._page_items = 0
         self.is_reverse = self._is_descending and not self._sort_field
         """Whether the caller must read the key range in descending key order."""
         self.can_shorten = self._limit > 0 and not self._sort_field
@@ -74,7 +79,10 @@ class RangeSelection:
         # If the items need no processing, the replica encodes them directly in etcd's format.
         query.etcd_layout = not (self._keyspace.prefix or self._sort_field or self._has_filters)
         if self.stops_at_limit:
-            query.limit = min(self._limit - len(self._response.kvs), PAGE_LIMIT_MAX)
+            query.limit = min(self._limit - self._items(), PAGE_LIMIT_MAX)
+
+    def _items(self) -> int:
+        return len(self._response.kvs) + self._page_items
 
     @property
     def stops_at_limit(self) -> bool:
@@ -84,13 +92,16 @@ class RangeSelection:
     @property
     def is_full(self) -> bool:
         """Whether the remaining keys of the range only need to be counted."""
-        is_at_limit = self.stops_at_limit and len(self._response.kvs) == self._limit
+        is_at_limit = self.stops_at_limit and self._items() == self._limit
         return self._is_shortened or is_at_limit
 
     def shorten(self, bytes_max: int) -> None:
         """End the response within `bytes_max` if the request allows that. Keep at least one key."""
+        if not self.can_shorten or self.size_bytes <= bytes_max:
+            return
+        self._decode_pages()
         kvs = self._response.kvs
-        while self.can_shorten and self.size_bytes > bytes_max and len(kvs) > 1:
+        while self.size_bytes > bytes_max and len(kvs) > 1:
             self.size_bytes -= kvs.pop().ByteSize() + ITEM_OVERHEAD_BYTES
             self._is_shortened = self._response.more = True
 
@@ -105,10 +116,12 @@ class RangeSelection:
         response.count += page.count
         if page.HasField("etcd_items"):
             encoded = page.etcd_items.SerializeToString()
-            response.MergeFromString(encoded)
             if encoded:  # a page that only counts has no items
+                self._pages.append(encoded)
+                self._page_items += page.count
                 self.size_bytes += len(encoded) + page.count * ITEM_OVERHEAD_BYTES
             return
+        self._decode_pages()
         items: Sequence[wire.Item] = page.items[:]
         if self._has_filters:
             items = [item for item in items if self._matches(item)]
@@ -124,6 +137,11 @@ class RangeSelection:
             self.size_bytes += page.ByteSize() + len(items) * ITEM_OVERHEAD_BYTES
         else:
             self.size_bytes += sum([item.ByteSize() + ITEM_OVERHEAD_BYTES for item in items])
+
+    def _decode_pages(self) -> None:
+        while self._pages:
+            self._response.MergeFromString(self._pages.pop(0))
+        self._page_items = 0
 
     def _matches(self, item: wire.Item) -> bool:
         request = self._request
@@ -151,6 +169,15 @@ class RangeSelection:
 
     def finish(self) -> None:
         """Complete the response after the last page."""
+        self._decode_pages()
+        self._add_sorted()
+
+    def encode(self) -> bytes:
+        """Return the encoded response, after the last page. This replaces :meth:`finish`."""
+        self._add_sorted()
+        return b"".join([self._response.SerializeToString(), *self._pages])
+
+    def _add_sorted(self) -> None:
         if not self._sort_field:
             return
         self._sort_and_cut()

@@ -324,7 +324,12 @@ class Call:
         self._end(len(message))
         try:
             engine.send_response(stream_id, RESPONSE_HEADERS)
-            engine.send_data(stream_id, PREFIX.pack(0, len(message)) + message)
+            prefix = PREFIX.pack(0, len(message))
+            if len(message) <= SMALL_REPLY_BYTES:
+                engine.send_data(stream_id, prefix + message)
+            else:  # avoid a copy
+                engine.send_data(stream_id, prefix)
+                engine.send_data(stream_id, message)
             engine.send_trailers(stream_id, OK_TRAILERS)
         except EngineError:  # the client has reset the stream, and the event is still queued
             return
