@@ -10,6 +10,7 @@
     python -m bench transactions   transactions on 1, 2 and 4 partitions, relative to puts
     python -m bench options        TLS, the gRPC transport, partitions, Multi-Paxos, write quorums
     python -m bench revisions      asyncio, blocking and Go clients, relative to --baseline DIR
+    python -m bench python         the Go client, relative to nodes that run on --python PROGRAM
     python -m bench storage        disk use, bytes written and CPU time of loads and catch-ups
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
     python -m bench availability   recovery from faults with TLS, auth and many clients
@@ -25,6 +26,7 @@ docs/develop/benchmarks.md explains the results.
 
 import argparse
 import asyncio
+import shutil
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -63,6 +65,7 @@ ROWS = {
     "queues": queues.ROWS,
     "options": library.OPTION_ROWS,
     "revisions": revisions.ROWS,
+    "python": etcd_api.GO_ROWS,
     "availability": availability.ROWS,
     "bursts": bursts.ROWS,
 }
@@ -71,6 +74,7 @@ MEAN_LINES = {
     "etcd": etcd_api.mean_lines,
     "recipes": recipes.mean_lines,
     "revisions": revisions.mean_lines,
+    "python": etcd_api.mean_lines,
 }
 BENCHMARKS = (
     *ROWS,
@@ -94,6 +98,8 @@ def main(arguments: Sequence[str]) -> None:
     options = parser.parse_args(arguments)
     if options.benchmark == "revisions" and options.baseline is None:
         parser.error("the revisions benchmark requires --baseline")
+    if options.benchmark == "python" and not shutil.which(options.python):
+        parser.error("the python benchmark requires --python with the path of an interpreter")
     rows = ROWS.get(options.benchmark, ())
     try:
         options.rows = ratios.select(options.rows, rows) if options.rows else rows
@@ -164,6 +170,8 @@ async def _compare(options: argparse.Namespace, directory: Path) -> list[ratios.
             comparisons = await queues.measure(*common, options.baseline, _log)
         case "options":
             comparisons = await library.against_defaults(*common, _log)
+        case "python":
+            comparisons = await etcd_api.against_python(*common, options.python, _log)
         case _:
             comparisons = await revisions.measure(*common, options.baseline, _log)
     print(*ratios.table(comparisons), sep="\n")
@@ -214,6 +222,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--rounds", type=int, default=5, help="rounds per workload (default: 5)")
     add("--rows", type=_comma_separated, help="words of row names, such as put-256,lock")
     add("--etcd", default="etcd", metavar="PROGRAM", help="the etcd server to compare with")
+    add("--python", default="", metavar="PROGRAM", help="an interpreter with kvorum[server]")
     add(
         "--against",
         type=_systems,

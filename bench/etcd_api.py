@@ -50,22 +50,23 @@ TXN_OPERATIONS_MAX = 128
 """The default limit of etcd."""
 TIMEOUT_SECONDS = 30
 
+GO_ROWS = tuple(
+    Row(f"{operation}-{in_flight}-go", operation, in_flight, "go")
+    for operation, counts in (
+        ("get", (1, 256)),
+        ("prefix", (64,)),
+        ("list", (1,)),
+        ("count", (1,)),
+        ("mixed", (1,)),
+        ("put", (1, 16, 256)),
+        ("update", (16, 128)),
+        ("lock", (16,)),
+        ("keepalive", (64,)),
+    )
+    for in_flight in counts
+)
 ROWS = (
-    *(
-        Row(f"{operation}-{in_flight}-go", operation, in_flight, "go")
-        for operation, counts in (
-            ("get", (1, 256)),
-            ("prefix", (64,)),
-            ("list", (1,)),
-            ("count", (1,)),
-            ("mixed", (1,)),
-            ("put", (1, 16, 256)),
-            ("update", (16, 128)),
-            ("lock", (16,)),
-            ("keepalive", (64,)),
-        )
-        for in_flight in counts
-    ),
+    *GO_ROWS,
     Row("kubernetes-create", "create", 32, "kubernetes"),
     Row("kubernetes-list", "list", 1, "kubernetes"),
 )
@@ -118,15 +119,45 @@ async def against_revision(
     log: Callable[[str], None],
 ) -> list[ratios.Comparison]:
     """Compare this revision with the server in the directory `packages`, using the Go client."""
+    other = KvorumSystem(_cluster(directory / "baseline"), packages)
+    return await _against_kvorum(directory, other, ratios.OTHER_REVISION, rows, settings, log)
+
+
+async def against_python(
+    directory: Path,
+    rows: Sequence[Row],
+    settings: Settings,
+    python: str,
+    log: Callable[[str], None],
+) -> list[ratios.Comparison]:
+    """Compare these nodes with those that are installed for the interpreter `python`."""
+    other = KvorumSystem(_cluster(directory / "baseline"))
+    for node in other.cluster.nodes:
+        node.python = python
+        node.variables["PYTHONPATH"] = ""
+    version = subprocess.run([python, "--version"], capture_output=True, text=True, check=True)
+    return await _against_kvorum(directory, other, version.stdout.strip(), rows, settings, log)
+
+
+def _cluster(directory: Path) -> Cluster:
+    directory.mkdir()
+    return Cluster(directory)
+
+
+async def _against_kvorum(
+    directory: Path,
+    other: KvorumSystem,
+    name: str,
+    rows: Sequence[Row],
+    settings: Settings,
+    log: Callable[[str], None],
+) -> list[ratios.Comparison]:
     if reason := go_client.missing():
         log(f"skipping {len(rows)} rows: {reason}")
         return []
-    stores = []
-    for name, modules in (("current", None), ("baseline", packages)):
-        (directory / name).mkdir()
-        stores.append(KvorumSystem(Cluster(directory / name), modules))
+    stores = (KvorumSystem(_cluster(directory / "current")), other)
     start = partial(_start_go, directory, settings)
-    return await _compare(stores, ratios.OTHER_REVISION, start, rows, settings, log)
+    return await _compare(stores, name, start, rows, settings, log)
 
 
 async def _compare(

@@ -21,7 +21,7 @@ CLIENTS = {
 ROWS = (
     *(replace(row, name=f"{row.name}-asyncio", setup="asyncio") for row in library.CLIENT_ROWS),
     *(replace(row, name=f"{row.name}-blocking", setup="blocking") for row in recipes.BASIC_ROWS),
-    *(row for row in etcd_api.ROWS if row.setup == "go"),
+    *etcd_api.GO_ROWS,
 )
 
 

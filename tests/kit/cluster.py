@@ -118,6 +118,8 @@ class NodeProcess:
         self._arguments = list(arguments)
         self.modules: Path | None = None
         """The module directory of the release to run, or None for the current code."""
+        self.python = sys.executable
+        """The interpreter, unless there is a fork server."""
         self.variables: dict[str, str] = {}
         """Additional environment variables."""
         self._process: subprocess.Popen[bytes] | Forked | None = None
@@ -133,7 +135,7 @@ class NodeProcess:
                 self.program, arguments, environment, output=self.log_path
             )
             return
-        command = [*self._launcher, sys.executable, "-m", "kvorum_server", *arguments]
+        command = [*self._launcher, self.python, "-m", "kvorum_server", *arguments]
         with self.log_path.open("ab") as log:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment()

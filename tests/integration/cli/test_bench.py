@@ -2,6 +2,7 @@
 
 import json
 import os
+import platform
 import subprocess
 import sys
 from pathlib import Path
@@ -39,8 +40,18 @@ def test_etcd_benchmark_runs_every_workload_of_the_go_client(tmp_path: Path) -> 
         pytest.skip(reason)
     rows = "get-1,prefix,list-go,count,mixed,put-16,update-16,lock,keepalive"
     results = run_benchmark(tmp_path, "etcd", "--rows", rows)
-    workloads = {row.operation for row in etcd_api.ROWS if row.setup == "go"}
+    workloads = {row.operation for row in etcd_api.GO_ROWS}
     assert {result["name"].partition("-")[0] for result in results} == workloads
+
+
+@pytest.mark.slow
+@pytest.mark.rotated
+@pytest.mark.timeout(600)
+def test_python_benchmark_names_the_other_interpreter(tmp_path: Path) -> None:
+    if reason := go_client.missing():
+        pytest.skip(reason)
+    (result,) = run_benchmark(tmp_path, "python", "--rows", "get-1", "--python", sys.executable)
+    assert result["baseline_name"] == f"Python {platform.python_version()}"
 
 
 @pytest.mark.slow
