@@ -144,8 +144,9 @@ class Watch:
         """
         self._connections.check_process()
         if self._reader is None:
-            # With `from_revision`, every call finds the same revisions, so none needs a task.
-            find = self._find_start_revisions if self._from_revision else self._find_revisions_once
+            # A start that sends no request needs no task.
+            is_known = self._from_revision and self._caller.dispatcher.table is not None
+            find = self._find_start_revisions if is_known else self._find_revisions_once
             start_revisions = await find()
             pump = self._connections.watch_pump()
             self._pump = pump
@@ -172,7 +173,8 @@ class Watch:
             self._start_task = asyncio.ensure_future(self._find_start_revisions())
             self._start_task.add_done_callback(ignore_error)
         start_task = self._start_task
-        await asyncio.wait((start_task,))
+        if not start_task.done():  # `wait` always suspends, which a timeout of 0 would cancel
+            await asyncio.wait((start_task,))
         self._start_task = None
         return start_task.result()
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncClient, Compacted, Event, Watch
+from kvorum import AsyncClient, Compacted, Event, Unavailable, Watch
 from kvorum._core.subscriptions import Reader
 from kvorum._core.watch_registry import READER_BYTES_MAX
-from tests.kit.cluster import Cluster, NodeProcess, eventually, running_cluster
+from tests.kit.cluster import Cluster, NodeProcess, eventually, free_ports, running_cluster
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -243,3 +243,28 @@ async def test_one_watch_covers_several_partitions(tmp_path: Path) -> None:
             while (event := await anext(resumed)).kind == "put":
                 assert event.value == b"new", "repeats at most the last revision of a partition"
             assert event.key == b"p/7"
+
+
+@pytest.mark.parametrize("from_revision", [0, 1])
+async def test_watch_polled_without_waiting_starts(tmp_path: Path, from_revision: int) -> None:
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        watch = kv.watch("k", from_revision=from_revision)
+
+        async def has_event() -> bool:
+            event = await watch.next(timeout=0)
+            await kv.put("k", "v")
+            return event is not None
+
+        await eventually(has_event, "a poll returns an event")
+
+
+@pytest.mark.parametrize("from_revision", [0, 1])
+async def test_polled_watch_reports_an_unreachable_cluster(from_revision: int) -> None:
+    async with AsyncClient(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.5) as kv:
+        watch = kv.watch("k", from_revision=from_revision)
+
+        async def poll() -> bool:
+            return await watch.next(timeout=0.1) is not None
+
+        with pytest.raises(Unavailable):
+            await eventually(poll, "a poll raises an error")
