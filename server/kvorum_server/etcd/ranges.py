@@ -16,11 +16,15 @@ from kvorum_server.etcd.writes import MissingRead
 from kvorum_server.gateway.statuses import COMPACTED, FUTURE_REVISION
 from kvorum_server.transport.status import Status
 
-MEDIUM_READS_MAX: Final = 8
+# These two are not Final, so that tests can lower them in the compiled module too.
+MEDIUM_READS_MAX = 8
 """The maximum number of multi-page range responses that a node builds concurrently."""
 
-MEDIUM_BYTES = 8 << 20  # not Final, so that tests can lower it in the compiled module too
+MEDIUM_BYTES = 8 << 20
 """A response above this size is *large*. A node builds only one at a time."""
+
+SMALL_BYTES: Final = 128 << 10
+"""A txn whose reads stay within this size and one page each does not wait for a slot."""
 
 
 class _MustRestart(Exception):
@@ -43,7 +47,7 @@ class MemoryReservation:
         self._reader = reader
         self._context = context
         self._can_restart = can_restart
-        self._has_slot = self._has_lock = self._is_large = False
+        self.has_slot = self._has_lock = self._is_large = False
         self.finished_bytes = 0
         """The size of the ranges of this response that are complete. A txn can have several."""
         self.later_ranges = 0
@@ -51,12 +55,12 @@ class MemoryReservation:
 
     @property
     def must_wait(self) -> bool:
-        return not self._has_slot and self._reader.medium_reads.locked()
+        return not self.has_slot and self._reader.medium_reads.locked()
 
     async def acquire(self) -> None:
-        if not self._has_slot:
+        if not self.has_slot:
             await self._reader.medium_reads.acquire()
-            self._has_slot = True
+            self.has_slot = True
 
     async def start(self) -> None:
         """Wait until the node and the connection have capacity for a multi-page range response.
@@ -102,8 +106,8 @@ class MemoryReservation:
 
     def close(self) -> None:
         self._release_lock()
-        if self._has_slot:
-            self._has_slot = False
+        if self.has_slot:
+            self.has_slot = False
             self._reader.medium_reads.release()
 
     def _can_send(self) -> bool:
@@ -203,7 +207,6 @@ class RangeReader:
         """Complete the large and past-revision `reads` of a txn that has already run."""
         reservation = MemoryReservation(self, context, can_restart=False)
         try:
-            await reservation.start()
             reservation.later_ranges = len(reads)
             # Reads that can be shortened get the space that the others leave.
             for selection, spans in sorted(reads, key=lambda read: read.selection.can_shorten):
@@ -212,7 +215,7 @@ class RangeReader:
                     if selection.is_full:
                         selection.add_unread(await _count(context, span))
                         continue
-                    page = await _read_past_page(context, span, selection)
+                    page = await _read_first_page(context, span, selection, reservation)
                     selection.add(page)
                     await self._read_rest(context, span, page, selection, reservation)
                     await reservation.grow(selection)
@@ -321,6 +324,22 @@ def _range_query(span: Span, selection: RangeSelection | None) -> wire.Query:
     else:
         selection.fill_query(wanted)
     return query
+
+
+async def _read_first_page(
+    context: Context, span: Span, selection: RangeSelection, reservation: MemoryReservation
+) -> wire.RangeResult:
+    """Read the first page of `span` for a txn, and start `reservation` unless the read is small."""
+    # The txn of a lock with many waiters must not wait behind the lists of other clients.
+    if reservation.must_wait:
+        page = await _read_past_page(context, span, selection)
+        size_bytes = reservation.finished_bytes + selection.size_bytes + page.ByteSize()
+        if not page.next_key and size_bytes <= SMALL_BYTES:
+            return page
+        page = wire.RangeResult()  # free the items, because any number of calls may wait
+    if not reservation.has_slot:
+        await reservation.start()
+    return await _read_past_page(context, span, selection)
 
 
 async def _read_past_page(
