@@ -2,7 +2,7 @@
 #
 #   docker build --tag kvorum:0.8 --file deploy/Dockerfile .
 
-ARG PYTHON=3.13
+ARG PYTHON=3.14
 
 FROM python:${PYTHON}-slim AS wheel
 RUN apt-get update \
