@@ -29,8 +29,8 @@ from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import reachable
 from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS, plaintext_alarm, waiting_reason
-from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
+from kvorum_server.transport.open_files import open_files
 from kvorum_server.types import CATALOG_GROUP, Configuration, ReplicaId
 
 if TYPE_CHECKING:

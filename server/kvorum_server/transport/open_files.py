@@ -1,6 +1,7 @@
-"""Raises the process's limit on open files, and divides it among the node's ports."""
+"""Counts the process's open files, raises their limit, and divides it among the node's ports."""
 
 import contextlib
+import os
 import resource
 from dataclasses import dataclass
 from typing import Self
@@ -20,6 +21,15 @@ LIMIT_ADVISED = 4096
 """The lowest limit on open files that a warning recommends."""
 FALLBACK_LIMIT = 10_240
 """The soft limit to set if the hard limit cannot be used, such as the unlimited one of macOS."""
+
+
+def open_files() -> tuple[int, int]:
+    """Return the number of open file descriptors (0 if unknown) and their limit."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    try:
+        return len(os.listdir("/proc/self/fd")), limit
+    except OSError:
+        return 0, limit
 
 
 def raise_open_file_limit() -> None:

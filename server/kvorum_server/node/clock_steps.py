@@ -1,7 +1,4 @@
-"""Detects jumps of the system clock, and counts the open file descriptors of this process."""
-
-import os
-import resource
+"""Detects jumps of the system clock."""
 
 STEP_SECONDS = 0.5
 """The smallest jump that is reported."""
@@ -31,12 +28,3 @@ class ClockSteps:
         self._offset += step
         self.count += 1
         return step
-
-
-def open_files() -> tuple[int, int]:
-    """Return the number of open file descriptors (0 if unknown) and their limit."""
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    try:
-        return len(os.listdir("/proc/self/fd")), limit
-    except OSError:
-        return 0, limit

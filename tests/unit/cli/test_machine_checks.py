@@ -4,7 +4,8 @@ import os
 from pathlib import Path
 
 from kvorum_cli.local.machine import findings, sync_times_ms
-from kvorum_server.node.machine import ClockSteps, open_files
+from kvorum_server.node.clock_steps import ClockSteps
+from kvorum_server.transport.open_files import open_files
 
 
 def test_sync_measurement_leaves_no_files(tmp_path: Path) -> None:
