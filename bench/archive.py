@@ -12,7 +12,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bench.large import GIB, Results
-from bench.load import cpu_seconds
 from kvorum import AsyncClient
 from kvorum._archive.change_feed import Cut
 from kvorum._archive.lookup import locate
@@ -26,6 +25,7 @@ from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import BackupWriter, encode_item
 from tests.kit.cluster import Cluster, running_cluster
+from tests.kit.cpu_time import cpu_seconds
 
 BACKUP = (sys.executable, "-m", "kvorum", "backup")
 PUTS_PER_SECOND, BURST, SECONDS = 1000, 5, 11

@@ -10,9 +10,9 @@ import subprocess
 from pathlib import Path
 
 from bench.etcd_gateway import status_of
-from bench.server_process import ServerProcess
 from tests.kit.cluster import eventually
 from tests.kit.etcd_server import member_commands
+from tests.kit.server_process import ServerProcess
 
 
 class EtcdSystem:

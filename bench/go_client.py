@@ -9,8 +9,9 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.load import Costs, Job, Measurement, cpu_seconds, measurement_of
+from bench.load import Costs, Job, Measurement, measurement_of
 from kvorum_cli.commands.closed_loop import Samples
+from tests.kit.cpu_time import cpu_seconds
 
 SOURCE = Path(__file__).with_name("etcd_go.go")
 LIBRARY = "go.etcd.io/etcd/clientv3"

@@ -8,7 +8,6 @@ before and after the measured interval.
 import asyncio
 import dataclasses
 import json
-import os
 import random
 import resource
 import time
@@ -22,6 +21,7 @@ from pathlib import Path
 from typing import Protocol
 
 from kvorum_cli.commands.closed_loop import Call, Samples, prepared_calls, run_workers
+from tests.kit.cpu_time import cpu_seconds
 
 KEY_COUNT = 20_000
 VALUE_BYTES = 256
@@ -30,7 +30,6 @@ FILL_BATCH = 1_000
 FILL_BATCHES_IN_FLIGHT = 4
 GAPS_REPORTED = 10
 WATCHED = b"watched"
-CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Connection(Protocol):
@@ -127,12 +126,6 @@ def key_of(number: int) -> bytes:
     (b'key/000000000042', 16)
     """
     return b"key/%012d" % number
-
-
-def cpu_seconds(process: int) -> float:
-    """Return the user and system CPU time of all threads of a process."""
-    fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / CLOCK_TICKS
 
 
 def written_bytes(process: int) -> int:

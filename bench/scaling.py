@@ -13,10 +13,11 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from bench.large import Results
-from bench.load import KEY_COUNT, VALUE_BYTES, cpu_seconds, key_of
+from bench.load import KEY_COUNT, VALUE_BYTES, key_of
 from kvorum import AsyncClient
 from kvorum_server.config import Config
 from tests.kit.cluster import Cluster, eventually, forking_nodes, running_cluster
+from tests.kit.cpu_time import cpu_seconds
 
 SHAPES = ((3, 1), (9, 9), (9, 36))
 """Pairs of nodes and partitions. The first is the baseline."""

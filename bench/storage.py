@@ -18,9 +18,10 @@ from pathlib import Path
 
 from bench import large
 from bench.large import TIMEOUT_SECONDS, VALUE_BYTES, Results
-from bench.load import cpu_seconds, written_bytes
+from bench.load import written_bytes
 from kvorum_server.config import GIB
 from tests.kit.cluster import Cluster, NodeProcess, loopback
+from tests.kit.cpu_time import cpu_seconds
 from tests.kit.preload import preloading
 
 OPTIONS = ("--snapshot-bytes-per-second", "1GiB")

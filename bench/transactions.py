@@ -17,10 +17,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from statistics import fmean, median, quantiles
 
-from bench.load import cpu_seconds
 from bench.systems import KvorumSystem
 from kvorum import AsyncClient
 from kvorum._transactions.transactions import Protocol, Transaction
+from tests.kit.cpu_time import cpu_seconds
 
 CLIENTS = 16
 PARTITIONS = 16

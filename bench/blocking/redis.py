@@ -14,8 +14,8 @@ from typing import Any
 
 from bench.blocking import data
 from bench.blocking.workers import Servers
-from bench.server_process import ServerProcess, until_listening
 from tests.kit.cluster import eventually, free_ports
+from tests.kit.server_process import ServerProcess, until_listening
 
 NAME = "Redis"
 DEBIAN_PACKAGE = "redis-server"

@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.load import Costs, Measurement, cpu_seconds, measurement_of, written_bytes
+from bench.load import Costs, Measurement, measurement_of, written_bytes
 from bench.systems import ROOT
 from kvorum_cli.commands.closed_loop import Samples
 from tests.kit.cluster import python_path
+from tests.kit.cpu_time import cpu_seconds
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from bench.blocking import data
 from bench.blocking.workers import Servers
-from bench.server_process import ServerProcess
 from tests.kit.cluster import free_ports
+from tests.kit.server_process import ServerProcess
 
 NAME = "ZooKeeper"
 DEBIAN_PACKAGE = "zookeeper"

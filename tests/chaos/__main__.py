@@ -1,12 +1,10 @@
 """``python -m tests.chaos``: fault injection on real nodes in real networks.
 
     python -m tests.chaos --minutes 10 --nodes 5 --seed 7 --report DIRECTORY
-    python -m tests.chaos failover --kind stop --times 20
 
-The first form injects faults of every kind while clients run, checks the client histories and
-writes a report. It exits with 1 if it finds a violation. The same seed gives the same faults at the
-same times. The second form measures the write outage after a given kind of leader failure. Both
-require root, because every node runs in a network namespace.
+The command injects faults of every kind while clients run, checks the client histories and writes a
+report. It exits with 1 if it finds a violation. The same seed gives the same faults at the same
+times. It requires root, because every node runs in a network namespace.
 """
 
 import argparse
@@ -16,17 +14,14 @@ import random
 import shutil
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from statistics import median
 
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, PROTOCOLS
 from tests.chaos import report
 from tests.chaos.campaign import Run, run_campaign
 from tests.chaos.cluster import Settings, node_names
-from tests.chaos.failover import KINDS, outages_of
 from tests.chaos.nemesis import plan
 from tests.chaos.network import Network, enter, missing, network
 
@@ -50,8 +45,6 @@ def main(arguments: Sequence[str]) -> int:
     hosts = (*node_names(options.nodes + 1), *CLIENT_HOSTS, CONTROL_HOST)
     with network(hosts, options.seed) as net:
         enter(net.topology.namespace(CONTROL_HOST))
-        if options.what == "failover":
-            return failover(options, net)
         return campaign(options, net)
 
 
@@ -63,15 +56,6 @@ def settings_of(options: argparse.Namespace) -> Settings:
         write_quorum=options.write_quorum,
         disk_bytes=options.disk_mebibytes << 20,
     )
-
-
-def failover(options: argparse.Namespace, net: Network) -> int:
-    """Measure failover outages and print them."""
-    settings = settings_of(options)
-    with tempfile.TemporaryDirectory(prefix="kvorum-chaos-") as name:
-        work = outages_of(options.kind, net, settings, options.times, progress(), Path(name))
-        show_outages(options.kind, asyncio.run(work))
-    return 0
 
 
 def campaign(options: argparse.Namespace, net: Network) -> int:
@@ -128,13 +112,6 @@ def remove_mount_points(directory: Path, names: Sequence[str]) -> None:
             (directory / name).rmdir()
 
 
-def show_outages(kind: str, outages_ms: Sequence[float]) -> None:
-    """Print the outages with their median and maximum."""
-    found = sorted(outages_ms)
-    print(f"\nms without an acknowledged write: {'  '.join(f'{one:.0f}' for one in found)}")
-    print(f"{kind}: median {median(found):.0f} ms, worst {found[-1]:.0f} ms of {len(found)}")
-
-
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.chaos",
@@ -142,7 +119,6 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("what", nargs="?", choices=("campaign", "failover"), default="campaign")
     add("--minutes", type=float, default=10.0, help="duration of the fault injection (default: 10)")
     add("--seconds", type=float, default=0.0, help="duration in seconds; overrides --minutes")
     add("--nodes", type=int, default=3, choices=(3, 4, 5), help="number of nodes (default: 3)")
@@ -176,13 +152,6 @@ def _parser() -> argparse.ArgumentParser:
         default=256,
         help="size of each node's tmpfs disk, or 0 to use the machine's disk (default: 256)",
     )
-    add(
-        "--kind",
-        choices=KINDS,
-        default="kill",
-        help="failover: type of leader failure (default: kill)",
-    )
-    add("--times", type=int, default=20, help="failover: number of leader failures (default: 20)")
     return parser
 
 

@@ -1,4 +1,4 @@
-"""Short versions of the ``make chaos`` campaign and failover measurement."""
+"""Short versions of the ``make chaos`` campaign and of ``bench.failover``."""
 
 import re
 import subprocess
@@ -18,10 +18,10 @@ pytestmark = pytest.mark.timeout(300)
 WAIT_TIMEOUT_SECONDS = 240
 
 
-def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run ``python -m tests.chaos`` as a subprocess, because it enters a namespace."""
+def run(module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run `module` as a subprocess, because it enters a namespace."""
     need_namespaces()
-    command = [sys.executable, "-m", "tests.chaos", *arguments]
+    command = [sys.executable, "-m", module, *arguments]
     process = subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment()
     )
@@ -39,7 +39,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 def test_a_short_run_is_clean_and_leaves_a_report(consensus: str, tmp_path: Path) -> None:
     report = tmp_path / "report"
     schedule = ("--seed", str(SEED), "--seconds", str(SECONDS))
-    done = run(*schedule, "--consensus", consensus, "--report", str(report))
+    done = run("tests.chaos", *schedule, "--consensus", consensus, "--report", str(report))
     print(done.stdout, done.stderr)
     assert done.returncode == 0, f"see {report}"
     text = (report / "report.md").read_text()
@@ -51,6 +51,6 @@ def test_a_short_run_is_clean_and_leaves_a_report(consensus: str, tmp_path: Path
 
 
 def test_an_outage_is_measured() -> None:
-    done = run("failover", "--kind", "partition", "--times", "1")
+    done = run("bench.failover", "--kind", "partition", "--times", "1")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "partition: median" in done.stdout

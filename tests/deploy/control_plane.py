@@ -14,10 +14,10 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from pathlib import Path
 
-from bench.server_process import ServerProcess
 from tests.kit.api_server import ApiClient, ApiError, ApiServer, Object
 from tests.kit.cluster import Cluster, eventually, forking_nodes
 from tests.kit.programs import require
+from tests.kit.server_process import ServerProcess
 
 CONTROLLERS = "statefulset,disruption,serviceaccount"
 

@@ -15,11 +15,11 @@ from typing import Any
 import aiohttp
 import yaml
 
-from bench.server_process import until_listening
 from kvorum import TLS, AsyncClient
 from tests.deploy.tools import run
 from tests.integration.support.dns_server import DnsServer
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Location, NodeProcess, eventually
+from tests.kit.server_process import until_listening
 
 NAMESPACE = "storage"
 DOMAIN = f"{NAMESPACE}.svc.cluster.local"

@@ -7,10 +7,10 @@ import dns.asyncquery
 import dns.message
 import dns.rcode
 
-from bench.server_process import ServerProcess, until_listening
 from kvorum import AsyncClient
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, free_ports
 from tests.kit.programs import require
+from tests.kit.server_process import ServerProcess, until_listening
 
 COREFILE = """
 kvorum.test:{port} {{

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import aiohttp
 
-from bench.server_process import ServerProcess, until_listening
 from kvorum import AsyncClient
 from tests.kit.cluster import Cluster, eventually, free_ports
 from tests.kit.programs import require
+from tests.kit.server_process import ServerProcess, until_listening
 
 ROUTER = "traefik/http/routers/test"
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import aiohttp
 
-from bench.server_process import ServerProcess, until_listening
 from tests.kit.cluster import Cluster, eventually, free_ports
 from tests.kit.programs import require
+from tests.kit.server_process import ServerProcess, until_listening
 
 
 class Vault(ServerProcess):

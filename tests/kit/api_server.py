@@ -12,10 +12,10 @@ from typing import Any
 
 import aiohttp
 
-from bench.server_process import ServerProcess
 from kvorum_proto.net.tls import TlsFiles
 from tests.kit.certificates import Authority
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, free_ports
+from tests.kit.server_process import ServerProcess
 
 START_TIMEOUT_SECONDS = 90
 POLL_SECONDS = 0.1

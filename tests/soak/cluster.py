@@ -9,11 +9,11 @@ import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.load import cpu_seconds
 from kvorum import AsyncClient, KvorumError, NodeStatus
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock
 from tests.chaos.node_logs import NodeLog
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Location, NodeProcess, eventually
+from tests.kit.cpu_time import cpu_seconds
 from tests.kit.guarded import PASSWORD, GuardedCluster
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.isolation import check_total

@@ -241,6 +241,13 @@ def no_test_module_is_imported(source: Source) -> Iterator[str]:
             yield source.at(1, f"imports {name}: move the shared code to a support module")
 
 
+def only_tests_of_bench_import_it(source: Source) -> Iterator[str]:
+    """The benchmarks use the harnesses of the tests, and not the reverse."""
+    is_allowed = source.path.parts[0] == "bench" or source.path.name.startswith("test_bench")
+    if not is_allowed and any(is_within(name, "bench") for name in source.imports()):
+        yield source.at(1, "imports bench: move the shared code to tests/kit")
+
+
 def dependencies_are_confined(source: Source) -> Iterator[str]:
     for dependency in sorted(
         {name.partition(".")[0] for name in source.imports()} & set(ALLOWED_IMPORTERS)
@@ -284,6 +291,7 @@ FILE_RULES: tuple[Rule, ...] = (
     nothing_is_mocked,
     no_test_is_skipped,
     no_test_module_is_imported,
+    only_tests_of_bench_import_it,
     dependencies_are_confined,
 )
 
@@ -317,6 +325,7 @@ def test_every_module_is_imported(project: tuple[Source, ...]) -> None:
 
 VIOLATIONS: tuple[tuple[Rule, str, str], ...] = (
     (no_todo_comments, "server/kvorum_server/x.py", "# TO" + "DO: everything"),
+    (only_tests_of_bench_import_it, "tests/x.py", "from bench.load import Job"),
     (module_has_docstring, "tests/x.py", "x = 1"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept Exception: g()"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept: g()"),
