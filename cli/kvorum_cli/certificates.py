@@ -32,11 +32,11 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.signals import deferring_signals
-from kvorum_proto.durability import make_durably
+from kvorum_proto.files.durability import make_durably
+from kvorum_proto.files.staged_file import staged_file, write_durably
+from kvorum_proto.files.user_files import STANDARD_STREAM
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
-from kvorum_proto.quoting import as_typed
-from kvorum_proto.staged_file import staged_file, write_durably
-from kvorum_proto.user_files import STANDARD_STREAM
+from kvorum_proto.text.quoting import as_typed
 
 BACKDATED = timedelta(minutes=5)
 """How long before its creation a new certificate becomes valid, to tolerate clock skew."""

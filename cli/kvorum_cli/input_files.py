@@ -11,7 +11,7 @@ from typing import BinaryIO
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.passwords import STANDARD_INPUT
 from kvorum_cli.views.output import write_note
-from kvorum_proto.user_files import expand_home
+from kvorum_proto.files.user_files import expand_home
 
 
 def input_name(file: str | Path) -> str:

@@ -25,7 +25,7 @@ try:
     from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for_archive
     from kvorum_cli.settings import CommandGroup, LazyCommands, show_help_without_subcommand
     from kvorum_cli.views.output import discard, escape_unencodable_output, write_note
-    from kvorum_proto.shorten import shorten
+    from kvorum_proto.text.shorten import shorten
 except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clean up
     sys.stderr.write("kvorum: interrupted\n")
     signal.signal(signal.SIGINT, signal.SIG_DFL)

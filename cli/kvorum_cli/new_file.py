@@ -8,7 +8,7 @@ from typing import BinaryIO
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.signals import exiting_on_termination
-from kvorum_proto.staged_file import staged_file
+from kvorum_proto.files.staged_file import staged_file
 
 
 @contextmanager

@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from kvorum_proto.password_file import read_password_file, read_password_from
+from kvorum_proto.credentials.password_file import read_password_file, read_password_from
 
 STANDARD_INPUT = "-"
 

@@ -40,9 +40,9 @@ from kvorum import (
 from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for
 from kvorum_cli.passwords import STANDARD_INPUT, read_password
 from kvorum_cli.views.output import write_note
-from kvorum_proto.amounts import parse_seconds, size_in_bytes
+from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.net.endpoints import parse_endpoint
-from kvorum_proto.user_files import expand_home
+from kvorum_proto.text.amounts import parse_seconds, size_in_bytes
 
 if TYPE_CHECKING:
     _IntegerType = click.ParamType[int]

@@ -48,7 +48,7 @@ from kvorum._undo.history_methods import HistoryMethods
 from kvorum._undo.revert import RevertMethods
 from kvorum_proto.net.endpoints import Endpoint
 from kvorum_proto.net.tls import Tls
-from kvorum_proto.stray_characters import stray_character_warning, variable_warnings
+from kvorum_proto.text.stray_characters import stray_character_warning, variable_warnings
 
 T = TypeVar("T")
 

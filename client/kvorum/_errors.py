@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_proto.wire.rules import rule_of
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ import signal
 import sys
 from collections.abc import Coroutine, Sequence
 
-from kvorum_proto.server_extra import installation_problem
-from kvorum_proto.shorten import shorten
+from kvorum_proto.runtime.server_extra import installation_problem
+from kvorum_proto.text.shorten import shorten
 from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.options import load

@@ -11,9 +11,9 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.amounts import amount_of
 from kvorum_proto.command_pb2 import StoredLimits
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.amounts import amount_of
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.config import GIB, KIB, MIB, Config
 from kvorum_server.storage.rows import DamagedRows, MetaRow
 

@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import NoReturn
 
 from kvorum_proto.agreement import PROTOCOLS
-from kvorum_proto.amounts import amount_of, parse_amount, unit_of
-from kvorum_proto.stray_characters import variable_warnings
-from kvorum_proto.user_files import decode_text, expand_home
+from kvorum_proto.files.user_files import decode_text, expand_home
+from kvorum_proto.text.amounts import amount_of, parse_amount, unit_of
+from kvorum_proto.text.stray_characters import variable_warnings
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.etcd_options import etcd_hint
 from kvorum_server.initial_cluster import (

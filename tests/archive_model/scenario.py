@@ -17,7 +17,7 @@ from kvorum._archive.state import archived_state
 from kvorum._archive.store import Damaged
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
 from kvorum_proto.levels import ARCHIVE_LEVEL, FEATURE_LEVEL
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.text.times import from_microseconds, to_microseconds
 from tests.archive_model.contents import contents_of, header_of
 from tests.archive_model.faults import Faults, Followers, UnreliableStore
 from tests.archive_model.history import (

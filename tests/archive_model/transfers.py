@@ -13,7 +13,7 @@ from itertools import count
 
 from kvorum._archive.objects import segment_name
 from kvorum._archive.state import archived_state
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.text.times import from_microseconds, to_microseconds
 from tests.archive_model.contents import contents_of
 from tests.archive_model.faults import Followers, UnreliableStore
 from tests.archive_model.history import merged

@@ -19,7 +19,7 @@ from itertools import count
 from kvorum import LeaseNotFound
 from kvorum._io.environment import Environment
 from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 from tests.lock_model.model import PERMITS, Model
 from tests.lock_model.runtimes import Tasks, Threads, resolved
 from tests.lock_model.violation import Violation, require

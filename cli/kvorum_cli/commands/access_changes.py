@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from kvorum_cli.internals import FIRST_KEY, TO_THE_END, prefix_end
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.command_pb2 import Role, User
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 
 @dataclass(frozen=True, slots=True)

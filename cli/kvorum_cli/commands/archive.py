@@ -32,10 +32,10 @@ from kvorum_cli.internals.archive import (
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note
-from kvorum_proto.amounts import AmbiguousDuration, duration_ms, human_size
 from kvorum_proto.command_pb2 import RecordArchive
-from kvorum_proto.quoting import printable
-from kvorum_proto.user_files import expand_home
+from kvorum_proto.files.user_files import expand_home
+from kvorum_proto.text.amounts import AmbiguousDuration, duration_ms, human_size
+from kvorum_proto.text.quoting import printable
 
 KEEP_SECONDS_MAX = 36_500 * 86_400
 

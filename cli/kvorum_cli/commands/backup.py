@@ -52,11 +52,11 @@ from kvorum_cli.views.output import (
     write_stderr,
 )
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
-from kvorum_proto.amounts import human_size
-from kvorum_proto.quoting import as_typed
-from kvorum_proto.staged_file import staged_file
-from kvorum_proto.times import RelativeTime
-from kvorum_proto.user_files import STANDARD_STREAM, scratch_near, seekable
+from kvorum_proto.files.staged_file import staged_file
+from kvorum_proto.files.user_files import STANDARD_STREAM, scratch_near, seekable
+from kvorum_proto.text.amounts import human_size
+from kvorum_proto.text.quoting import as_typed
+from kvorum_proto.text.times import RelativeTime
 from kvorum_proto.wire.backup_file import (
     FORMAT,
     BackupContents,

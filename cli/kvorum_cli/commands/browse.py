@@ -12,7 +12,7 @@ from kvorum import AsyncClient, Item
 from kvorum_cli.commands.kv import stale_option
 from kvorum_cli.settings import Command, Number, call, settings
 from kvorum_cli.views.output import escape, json_field, write_json, write_line
-from kvorum_proto.amounts import human_size
+from kvorum_proto.text.amounts import human_size
 
 
 def _check_delimiter(_context: click.Context, _parameter: click.Parameter, value: str) -> bytes:

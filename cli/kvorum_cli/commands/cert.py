@@ -37,7 +37,7 @@ from kvorum_cli.views.output import (
     write_stderr,
 )
 from kvorum_proto.net.certificate_names import parse_serial
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 if TYPE_CHECKING:
     from kvorum_cli.certificates import Certificate, IssuedCertificate

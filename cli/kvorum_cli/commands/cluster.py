@@ -52,7 +52,7 @@ from kvorum_cli.views.table import (
     table_of,
 )
 from kvorum_proto.agreement import VOTERS_MAX
-from kvorum_proto.amounts import amount_of, human_size, parse_limits
+from kvorum_proto.text.amounts import amount_of, human_size, parse_limits
 
 WATCH_SECONDS = 1.0
 STATUS_SECONDS_MAX = 2.0

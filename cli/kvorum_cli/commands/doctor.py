@@ -26,7 +26,7 @@ from kvorum_cli.local.machine import findings
 from kvorum_cli.settings import DATA_DEFAULT, Command, UserPath, call, settings, tls_paths
 from kvorum_cli.views.output import write_json, write_line
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
-from kvorum_proto.quoting import as_typed, printable
+from kvorum_proto.text.quoting import as_typed, printable
 
 SEVERITIES = ("critical", "warning", "note")
 LOCKS_SECONDS_MAX = 60.0

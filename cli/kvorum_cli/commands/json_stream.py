@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator
 from typing import BinaryIO
 
-from kvorum_proto.user_files import encoding_of
+from kvorum_proto.files.user_files import encoding_of
 
 CHUNK_BYTES = 1 << 16
 VALUE_CHARACTERS_MAX = 16 << 20

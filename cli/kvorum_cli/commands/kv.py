@@ -42,8 +42,8 @@ from kvorum_cli.views.output import (
     write_note,
     write_value,
 )
-from kvorum_proto.amounts import AmbiguousDuration
-from kvorum_proto.times import parse_time
+from kvorum_proto.text.amounts import AmbiguousDuration
+from kvorum_proto.text.times import parse_time
 
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)

@@ -11,7 +11,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
 from kvorum_cli.views.output import age_text, escape, json_field, name_of, write_json, write_line
 from kvorum_cli.views.table import console, print_renderables, table_of
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 SHOWN_OWNER_BYTES = 100
 

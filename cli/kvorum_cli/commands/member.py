@@ -38,7 +38,7 @@ from kvorum_cli.views.table import (
     print_renderables,
 )
 from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 CONFIG_DIRECTORY = "/etc/kvorum"
 """The directory of a node's files under the systemd unit in ``deploy/``."""

@@ -45,7 +45,7 @@ from kvorum_cli.views.output import (
     write_value,
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 T = TypeVar("T")
 

@@ -20,7 +20,7 @@ from kvorum_cli.views.output import json_field, name_of, write_json, write_line,
 from kvorum_cli.views.ring_picture import draw
 from kvorum_cli.views.ring_view import PartitionView, RingView
 from kvorum_cli.views.table import console, print_renderables, side_by_side
-from kvorum_proto.user_files import STANDARD_STREAM
+from kvorum_proto.files.user_files import STANDARD_STREAM
 
 NODE_COLUMNS = ("NODE", ">REPLICAS", ">LEADERS", ">KEYS")
 PARTITION_COLUMNS = (">PARTITION", "TOKENS", "LEADER", "REPLICAS")

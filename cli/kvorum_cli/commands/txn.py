@@ -43,7 +43,7 @@ from kvorum_cli.views.output import (
     write_line,
     write_note,
 )
-from kvorum_proto.user_files import decode_text
+from kvorum_proto.files.user_files import decode_text
 
 TEXT_BYTES_MAX = 8 << 20
 """The maximum size of the input of ``kvorum txn``.

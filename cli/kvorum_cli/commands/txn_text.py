@@ -28,7 +28,7 @@ from kvorum import (
     Scan,
     Txn,
 )
-from kvorum_proto.amounts import parse_seconds
+from kvorum_proto.text.amounts import parse_seconds
 
 _WORD = re.compile(r'"(?P<quoted>(?:[^"\\]|\\.)*)"(?=\s|$)|(?P<bare>[^\s"]+)(?=\s|$)')
 _ESCAPE = re.compile(r"\\(x[0-9A-Fa-f]{2}|.)")

@@ -9,8 +9,8 @@ from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
 from kvorum_cli.internals import before_prepared_deletes, readable_point, records_ttls
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import write_note
-from kvorum_proto.quoting import as_typed
-from kvorum_proto.times import MICROSECOND
+from kvorum_proto.text.quoting import as_typed
+from kvorum_proto.text.times import MICROSECOND
 
 CONNECTION = ("endpoints", "transport", *TLS_VARIABLES, "user", "password_file", "namespace")
 """The global options that the printed command repeats, so that it reaches the same keys."""

@@ -38,8 +38,8 @@ from kvorum_cli.views.output import (
     write_stderr,
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
-from kvorum_proto.quoting import as_typed
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.quoting import as_typed
+from kvorum_proto.text.shorten import shorten
 
 CAPABILITIES = ("members", "backup", "users", "status")
 ADMIN = "admin"

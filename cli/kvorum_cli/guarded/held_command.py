@@ -30,7 +30,7 @@ from kvorum_cli.guarded import launcher, watchdog
 from kvorum_cli.guarded.terminal import Terminal
 from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.output import write_note
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 FORWARDED_SIGNALS = available_signals(
     "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGCONT", "SIGUSR1", "SIGUSR2", "SIGWINCH"

@@ -31,12 +31,12 @@ from kvorum import TLS
 from kvorum_cli.exits import Exit, Stop, require_unix
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, default_replicas, write_quorum_problem
-from kvorum_proto.durability import make_durably
-from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
-from kvorum_proto.quoting import as_typed
-from kvorum_proto.server_extra import installation_problem
-from kvorum_proto.staged_file import write_durably
-from kvorum_proto.user_files import private_opener
+from kvorum_proto.files.durability import make_durably
+from kvorum_proto.files.lost_nodes import forget_lost_nodes, read_lost_nodes
+from kvorum_proto.files.staged_file import write_durably
+from kvorum_proto.files.user_files import private_opener
+from kvorum_proto.runtime.server_extra import installation_problem
+from kvorum_proto.text.quoting import as_typed
 
 MANIFEST = "cluster.json"
 FORMAT = 1

@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvorum_proto.clock import boot_time
-from kvorum_proto.durability import full_sync
+from kvorum_proto.files.durability import full_sync
+from kvorum_proto.runtime.clock import boot_time
 
 SYNCS = 50
 SYNC_BYTES = 4096

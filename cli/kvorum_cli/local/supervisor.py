@@ -46,7 +46,7 @@ from kvorum_cli.views.table import (
     node_table,
     print_renderables,
 )
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 NO_PERMISSIONS_HINT = (
     "auth is enabled and you have no permissions: set KVORUM_USER and KVORUM_PASSWORD_FILE, or "

@@ -17,7 +17,7 @@ from datetime import timedelta
 from typing import BinaryIO, TextIO
 
 from kvorum import Item
-from kvorum_proto.quoting import hex_escaped, printable
+from kvorum_proto.text.quoting import hex_escaped, printable
 
 SHOWN_BYTES_MAX = 1024
 ERROR_HANDLER = "kvorum-escape"

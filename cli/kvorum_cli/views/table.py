@@ -24,7 +24,7 @@ from rich.text import Text
 from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
 from kvorum_cli.internals import CATALOG_GROUP
 from kvorum_cli.views.output import counted
-from kvorum_proto.amounts import human_size
+from kvorum_proto.text.amounts import human_size
 
 HEALTHY = "healthy"
 CATCHING_UP_LAG = 1000

@@ -52,8 +52,8 @@ from kvorum._errors import (
 )
 from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
-from kvorum_proto.quoting import as_typed
-from kvorum_proto.threads import in_daemon_thread
+from kvorum_proto.runtime.threads import in_daemon_thread
+from kvorum_proto.text.quoting import as_typed
 
 FINISH_SECONDS = 8
 """The time limit for the last segment. Docker sends SIGKILL ten seconds after SIGTERM."""

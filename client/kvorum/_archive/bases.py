@@ -17,9 +17,9 @@ from kvorum._archive.store import StoreFailed
 from kvorum._archive.tail import NewBase
 from kvorum._archive.upkeep import UPKEEP_SECONDS
 from kvorum._cluster.backup import BackupMethods, saving_backup
-from kvorum_proto.amounts import human_size
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup
-from kvorum_proto.threads import in_daemon_thread
+from kvorum_proto.runtime.threads import in_daemon_thread
+from kvorum_proto.text.amounts import human_size
 
 
 class BaseSaver:

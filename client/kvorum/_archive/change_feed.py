@@ -17,7 +17,6 @@ from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.key_value import KeyValue
 from kvorum._types import ArchiveStatus
 from kvorum_proto.archive_pb2 import SegmentGroup
-from kvorum_proto.clock import boot_time
 from kvorum_proto.command_pb2 import (
     ChangePage,
     ChangesQuery,
@@ -27,6 +26,7 @@ from kvorum_proto.command_pb2 import (
     RecordArchive,
 )
 from kvorum_proto.levels import ARCHIVE_LEVEL
+from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.backup_file import checksum_of
 
 CLOCK_ROUND_US_MAX = 20_000_000

@@ -15,8 +15,8 @@ from kvorum._archive.objects import Archive, ArchiveSegment
 from kvorum._archive.store import Damaged, DirectoryStore, Store
 from kvorum._archive.tail import IDLE_US
 from kvorum_proto.archive_pb2 import SegmentHeader
-from kvorum_proto.times import from_microseconds
-from kvorum_proto.user_files import expand_home
+from kvorum_proto.files.user_files import expand_home
+from kvorum_proto.text.times import from_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 CLUSTER = re.compile("[0-9a-f]{32}")

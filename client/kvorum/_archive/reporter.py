@@ -6,7 +6,7 @@ import time
 from kvorum._archive.change_feed import ChangeFeed
 from kvorum._archive.lookup import URL
 from kvorum_proto.command_pb2 import RecordArchive
-from kvorum_proto.user_files import expand_home
+from kvorum_proto.files.user_files import expand_home
 
 DAMAGE_CHARACTERS_MAX = 1000
 

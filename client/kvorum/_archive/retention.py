@@ -6,7 +6,7 @@ from kvorum._archive.reporter import Reporter
 from kvorum._archive.store import Damaged, StoreFailed
 from kvorum._archive.upkeep import DAY_US, DEFAULT_KEEP_US, inherited_keep_us, oldest_needed
 from kvorum_proto.archive_pb2 import SegmentHeader
-from kvorum_proto.threads import in_daemon_thread
+from kvorum_proto.runtime.threads import in_daemon_thread
 
 
 class Retention:

@@ -14,7 +14,7 @@ from kvorum._archive.lookup import Index, locate, time_text
 from kvorum._archive.merge import Merge, scratch_errors
 from kvorum._archive.objects import Show, revision_max, show_nothing
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.text.times import from_microseconds, to_microseconds
 from kvorum_proto.wire.backup_file import BackupReader
 
 

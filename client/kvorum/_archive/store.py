@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any, BinaryIO, Protocol
 
 from kvorum._archive.errors import ArchiveError, ArchiveIOError
-from kvorum_proto.durability import make_durably, sync_directory
-from kvorum_proto.staged_file import staged_file
+from kvorum_proto.files.durability import make_durably, sync_directory
+from kvorum_proto.files.staged_file import staged_file
 
 EXCLUSIVE_BYTES_MAX = 4 << 20
 """The largest object that every store creates only if its name is free.

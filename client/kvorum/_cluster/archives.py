@@ -10,8 +10,8 @@ from kvorum._types import ArchiveStatus, ClusterStatus, Problem
 from kvorum_proto.command_pb2 import CommandBatch, RecordArchive, Submission
 from kvorum_proto.levels import ARCHIVE_REPORTS_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining
-from kvorum_proto.quoting import as_typed
-from kvorum_proto.times import from_microseconds
+from kvorum_proto.text.quoting import as_typed
+from kvorum_proto.text.times import from_microseconds
 
 LAG_INTERVALS_MAX = 3
 LAG_GRACE_SECONDS = 60

@@ -52,12 +52,12 @@ from kvorum._operations import RESERVED, TO_THE_END
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum._types import BackupSummary, ClusterStatus, Duration
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
-from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query
-from kvorum_proto.durability import full_sync
-from kvorum_proto.staged_file import staged_file
-from kvorum_proto.threads import in_daemon_thread
+from kvorum_proto.files.durability import full_sync
+from kvorum_proto.files.staged_file import staged_file
+from kvorum_proto.runtime.clock import boot_time
+from kvorum_proto.runtime.threads import in_daemon_thread
 from kvorum_proto.wire.backup_file import BackupWriter, checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 

@@ -19,7 +19,7 @@ from kvorum._operations import UINT32_MAX, as_text, as_whole
 from kvorum._types import Duration, Member, Membership
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 NAME = "the name of the member"
 

@@ -9,9 +9,9 @@ from kvorum._cluster.archives import archives_of
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, Problem
-from kvorum_proto.amounts import human_size
 from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
+from kvorum_proto.text.amounts import human_size
 
 FILES_MIN = 4096
 """The lowest open-file limit of a node that does not cause a warning.

@@ -21,10 +21,10 @@ from kvorum_proto.command_pb2 import (
     RevokeCertificate,
     Submission,
 )
+from kvorum_proto.credentials.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum_proto.levels import EXPIRING_KEYS_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
-from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
-from kvorum_proto.threads import in_thread
+from kvorum_proto.runtime.threads import in_thread
 
 # Maps each user's name to the number by which leases record their owner.
 _NUMBERS: Decoder[dict[str, int]] = Decoder(

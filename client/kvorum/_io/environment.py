@@ -20,9 +20,9 @@ from kvorum._io.connector import Connector
 from kvorum._io.logger import LOGGER
 from kvorum._io.login import Login
 from kvorum._io.relays import Relays
-from kvorum_proto.clock import boot_time
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import Tls
+from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.stream import dial
 
 

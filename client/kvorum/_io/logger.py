@@ -17,7 +17,7 @@ from kvorum._io.green import clean_up_thread, spawn_in_main_thread, unpatched
 from kvorum._io.helper_threads import try_in_thread
 from kvorum._io.loop_runner import background_loop
 from kvorum._io.process import current_process
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 
 WAIT_SECONDS_MAX = 0.1
 """How long an event loop waits for log handlers per second. Waiting keeps the client's messages in

@@ -8,7 +8,7 @@ waits briefly for the token from A, and then also logs in at B. A dead or stalle
 does not block the connections to other nodes.
 
 A client can have a user name but no token, for example if it authenticates with a TLS certificate.
-Such a client sends its encoded user name in place of the token (see `kvorum_proto.user_claim`).
+Such a client sends its encoded user name in place of the token (see `kvorum_proto.credentials.user_claim`).
 """
 
 import asyncio
@@ -26,11 +26,11 @@ from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import UNAUTHENTICATED, Dialled
 from kvorum._operations import as_text
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
-from kvorum_proto.clock import boot_time
+from kvorum_proto.credentials.password_file import read_password_file
+from kvorum_proto.credentials.user_claim import claim_of
+from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.net.timeouts import stepped_timeout
-from kvorum_proto.password_file import read_password_file
-from kvorum_proto.user_claim import claim_of
-from kvorum_proto.user_files import expand_home
+from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.rules import PASSWORD_MUST_MATCH, PASSWORD_NEEDS_TLS, login_rule_of
 from kvorum_proto.wire.stream import StreamBroken
 

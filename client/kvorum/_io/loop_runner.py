@@ -21,7 +21,7 @@ from typing import Any
 from kvorum._io.green import Inbox, clean_up_thread, create_hub, start_thread, thread_id, unpatched
 from kvorum._io.helper_threads import try_in_thread
 from kvorum._io.process import current_process
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 
 WAKES_MAX = 4096
 """The most wake-up bytes that the loop reads from its socket at a time."""

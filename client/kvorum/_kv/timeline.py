@@ -26,7 +26,7 @@ from kvorum._operations import INT64_MAX, as_key, as_whole, range_of
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.levels import TIMELINE_LEVEL
-from kvorum_proto.times import RelativeTime, from_microseconds, parse_time, to_microseconds
+from kvorum_proto.text.times import RelativeTime, from_microseconds, parse_time, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 Revisions = dict[int, int]

@@ -15,8 +15,8 @@ from kvorum._kv.timeline import unix_time_hint
 from kvorum._operations import RESERVED, range_of
 from kvorum._undo.history import Change, author_label
 from kvorum_proto.command_pb2 import HistoryEvent
-from kvorum_proto.threads import in_daemon_thread
-from kvorum_proto.times import to_microseconds
+from kvorum_proto.runtime.threads import in_daemon_thread
+from kvorum_proto.text.times import to_microseconds
 from kvorum_proto.wire.tokens import partition_of
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum._undo.selection import RevertSelection
 from kvorum._undo.snapshots import get_at
 from kvorum_proto.command_pb2 import HistoryEvent
-from kvorum_proto.times import from_microseconds
+from kvorum_proto.text.times import from_microseconds
 
 UNDO_KEYS_MAX = 200_000
 

@@ -15,7 +15,7 @@ from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._types import Event, Time
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.kv_pb2 import WatchEvent
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.text.times import from_microseconds, to_microseconds
 
 BULK_KEYS_MIN = 10
 BULK_GAP_US_MAX = 500_000

@@ -22,7 +22,7 @@ from kvorum._types import Item
 from kvorum._undo.removed_ttls import RemovedTtls
 from kvorum._undo.selection import RevertSelection
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
-from kvorum_proto.times import from_microseconds
+from kvorum_proto.text.times import from_microseconds
 from kvorum_proto.wire.backup_file import BackupError, BackupReader, ItemsBlock, omission_note
 from kvorum_proto.wire.tokens import partition_of
 

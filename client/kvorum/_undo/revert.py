@@ -38,7 +38,7 @@ from kvorum._undo.sources import SourceTarget, read_source
 from kvorum._undo.target import point_of, preceding, reject_unix_time
 from kvorum_proto.command_pb2 import CommandBatch
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
-from kvorum_proto.times import RelativeTime
+from kvorum_proto.text.times import RelativeTime
 
 READ_KEYS_MAX = 64
 """The number of keys that are read concurrently. It is low, because the values may be large."""

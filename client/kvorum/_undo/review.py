@@ -18,7 +18,7 @@ from kvorum._undo.selection import RevertSelection
 from kvorum._undo.target import changes_between, time_of
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.levels import UNDO_HISTORY_LEVEL
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.text.times import from_microseconds, to_microseconds
 
 REVIEWED_KEYS_MAX = 100_000
 """Bounds the memory and the duration of a preview."""

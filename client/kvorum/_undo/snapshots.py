@@ -15,7 +15,7 @@ from kvorum._kv.reading import scan_groups
 from kvorum._kv.timeline import Revisions, Timeline, item_at, lower_bound, misordered_error
 from kvorum._types import Item
 from kvorum_proto.command_pb2 import HistoryEvent, Query
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.text.times import from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 Later = dict[bytes, tuple[int, int]]

@@ -18,8 +18,8 @@ from kvorum._kv.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import RevertSelection
 from kvorum_proto.command_pb2 import HistoryEvent
-from kvorum_proto.threads import in_daemon_thread
-from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
+from kvorum_proto.runtime.threads import in_daemon_thread
+from kvorum_proto.text.times import RelativeTime, from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 ReadProgress: TypeAlias = Callable[[str, int, int | None], object]

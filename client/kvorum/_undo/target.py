@@ -13,7 +13,7 @@ from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, lower_bound, unix_time_hint
 from kvorum._types import Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
-from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
+from kvorum_proto.text.times import RelativeTime, from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 

@@ -15,8 +15,8 @@ from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient, probe_c
 from kvorum.testing._node import POLL_SECONDS, WAIT_SECONDS, ClusterError, Node
 from kvorum.testing._ports import HOST, reserve_ports
 from kvorum.testing._watchdog import watchdog
-from kvorum_proto.clock import boot_time
-from kvorum_proto.server_extra import installation_problem
+from kvorum_proto.runtime.clock import boot_time
+from kvorum_proto.runtime.server_extra import installation_problem
 
 
 class Cluster:

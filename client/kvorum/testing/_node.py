@@ -11,7 +11,7 @@ from pathlib import Path
 from kvorum._errors import KvorumError
 from kvorum._types import NodeStatus
 from kvorum.testing._clients import probe_client
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 
 WAIT_SECONDS = 60.0
 """The timeout for starts, stops and elections. It is long because test machines are often busy."""

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 
 NODE_SUFFIX = ".node.kvorum.internal"
 SAN_KINDS = ("URI", "DNS", "email")

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Literal, TypeAlias
 
-from kvorum_proto.stray_characters import QUOTES
+from kvorum_proto.text.stray_characters import QUOTES
 
 DNS_PORT = 53
 NODE_PORT = 7400

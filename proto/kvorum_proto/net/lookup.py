@@ -21,7 +21,7 @@ from dns.resolver import NXDOMAIN, NoAnswer, NoNameservers, NoResolverConfigurat
 from dns.resolver import Answer as Found
 
 from kvorum_proto.net.endpoints import Answer, DnsName, Record, split_address
-from kvorum_proto.threads import getaddrinfo
+from kvorum_proto.runtime.threads import getaddrinfo
 
 LOOKUP_SECONDS_MAX = 2.0
 TRY_SECONDS = 0.5

@@ -33,7 +33,7 @@ from kvorum_proto.net.certificate_names import Names, names_in
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.net.tls import ANY_NODE, TLS_NOT_SUPPORTED, TLS_REQUIRED, Tls, reason_of
-from kvorum_proto.threads import getaddrinfo
+from kvorum_proto.runtime.threads import getaddrinfo
 
 MESSAGE_BYTES_MAX = 8 << 20
 """The maximum size of a frame to or from a client."""

@@ -28,7 +28,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, subject_of
 from kvorum_server.auth.tokens import Identity

@@ -20,7 +20,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.auth.permissions import Capability, Permissions
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
 from kvorum_server.state_machine import SEQUENTIAL_DIGITS

@@ -22,9 +22,9 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, PasswordHash, User
-from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, verify_password
-from kvorum_proto.shorten import shorten
-from kvorum_proto.user_claim import claimed_user
+from kvorum_proto.credentials.passwords import PASSWORD_BYTES_MAX, hash_password, verify_password
+from kvorum_proto.credentials.user_claim import claimed_user
+from kvorum_proto.text.shorten import shorten
 from kvorum_proto.wire.rules import WRONG_PASSWORD
 from kvorum_server.auth.accounts import NAME_BYTES_MAX
 from kvorum_server.auth.attempts import Attempts, source_of

@@ -15,7 +15,7 @@ from kvorum_proto.cluster_pb2 import RelayRequest
 from kvorum_proto.levels import RELAY_LEVEL
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.peer_pb2 import RelayedCall
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_proto.wire.relay import (
     ACCEPTED,
     LEVEL_TOO_LOW,

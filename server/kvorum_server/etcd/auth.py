@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
-from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
+from kvorum_proto.credentials.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.clients.logins import LoginRejected, Logins, check_encrypted
 from kvorum_server.etcd.context import Context, EtcdMethod, check_size, parse, unary

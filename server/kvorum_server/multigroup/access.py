@@ -26,9 +26,9 @@ from kvorum_proto.command_pb2 import (
     TokenRenewal,
     User,
 )
+from kvorum_proto.credentials.user_claim import claimed_user
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL, TOKEN_RENEWAL_LEVEL
-from kvorum_proto.user_claim import claimed_user
 from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.auth.authorizer import Authorizer, unconfirmed

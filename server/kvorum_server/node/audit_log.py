@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO
 
-from kvorum_proto.user_files import STANDARD_STREAM, private_opener
+from kvorum_proto.files.user_files import STANDARD_STREAM, private_opener
 from kvorum_server.storage.errors import StorageError
 
 WAITING_MAX = 32 << 20

@@ -1,6 +1,6 @@
 """Logs which local groups have no leader, and which members are unreachable."""
 
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.types import GroupId, OperatorLog

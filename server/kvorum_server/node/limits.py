@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from kvorum_proto.amounts import amount_of
+from kvorum_proto.text.amounts import amount_of
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
 from kvorum_server.cluster_limits import ITEM_BYTES
 from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config

@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
     Validate,
 )
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.events import Served
 from kvorum_server.types import OperatorLog
 

@@ -10,7 +10,6 @@ import time
 from typing import TYPE_CHECKING
 
 from kvorum_proto.backup_pb2 import BackupHeader
-from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import (
     GroupStatus,
     LimitUsage,
@@ -19,6 +18,7 @@ from kvorum_proto.cluster_pb2 import (
     StatusRequest,
     StatusResponse,
 )
+from kvorum_proto.runtime.clock import boot_time
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of
 from kvorum_server.compilation import is_compiled
 from kvorum_server.config import UINT32_MAX, UINT64_MAX

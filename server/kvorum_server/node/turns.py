@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 from kvorum_server.auth.auditor import AuditRecord
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.node.node_core import NodeCore

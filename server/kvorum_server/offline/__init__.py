@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
-from kvorum_proto.shorten import shorten
-from kvorum_proto.user_files import expand_home
+from kvorum_proto.files.user_files import expand_home
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.config import ConfigError
 from kvorum_server.storage.errors import StorageError
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from kvorum_proto.staged_file import write_durably
+from kvorum_proto.files.staged_file import write_durably
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.key_names import commands_of, key_names
 from kvorum_server.offline.log_check import LogCheck, last_entry

@@ -24,8 +24,8 @@ from kvorum_proto.command_pb2 import (
     SkipRevisions,
     Submission,
 )
+from kvorum_proto.files.lost_nodes import write_lost_nodes
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC
 
 from kvorum_proto.command_pb2 import RecordArchive
-from kvorum_proto.times import from_microseconds
+from kvorum_proto.text.times import from_microseconds
 from kvorum_server.kv.versions.timeline import ENTRY_TIME, TIME_TAG, trailer_of
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.recovery import RecoveredReplica

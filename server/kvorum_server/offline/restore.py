@@ -16,12 +16,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP, default_replicas
-from kvorum_proto.amounts import parse_limits
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
-from kvorum_proto.durability import make_durably, sync_directory
+from kvorum_proto.files.durability import make_durably, sync_directory
+from kvorum_proto.files.user_files import STANDARD_STREAM, seekable
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_proto.user_files import STANDARD_STREAM, seekable
+from kvorum_proto.text.amounts import parse_limits
 from kvorum_proto.wire.backup_file import (
     BackupError,
     BackupReader,

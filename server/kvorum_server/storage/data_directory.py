@@ -17,8 +17,8 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_proto.durability import sync_directory
-from kvorum_proto.staged_file import write_durably
+from kvorum_proto.files.durability import sync_directory
+from kvorum_proto.files.staged_file import write_durably
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import (
     DirectoryGone,

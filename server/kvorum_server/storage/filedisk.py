@@ -13,7 +13,7 @@ import stat
 import sys
 from pathlib import Path
 
-from kvorum_proto.durability import full_sync, make_durably
+from kvorum_proto.files.durability import full_sync, make_durably
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable
 

@@ -34,7 +34,7 @@ from rocksdict import (
     WriteOptions,
 )
 
-from kvorum_proto.durability import make_durably
+from kvorum_proto.files.durability import make_durably
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.storage.cursor import (
     TOMBSTONES_MAX,

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error, Submission
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.auth.auditor import described
 from kvorum_server.auth.permission_checks import authorize_capability
 from kvorum_server.auth.permissions import Capability

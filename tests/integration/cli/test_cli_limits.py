@@ -12,7 +12,7 @@ import pytest
 from kvorum import LimitExceeded, problems_of
 from kvorum._cluster.limit_usage import limit_problems
 from kvorum_cli.main import run
-from kvorum_proto.amounts import parse_limits
+from kvorum_proto.text.amounts import parse_limits
 from kvorum_proto.wire.backup_file import BackupReader
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.offline.restore import _parse_arguments

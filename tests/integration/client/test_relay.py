@@ -18,10 +18,10 @@ from kvorum._cluster.status import endpoint_of, node_status
 from kvorum._io.channel import open_relay, request
 from kvorum._io.relays import FAILOVER_SECONDS, Relays
 from kvorum_cli.main import run
-from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.peer_pb2 import RelayedCall
+from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire import grpc_stream
 from kvorum_proto.wire.relay import LEVEL_TOO_LOW, PEER_RELAY
 from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, dial

@@ -7,7 +7,7 @@ import pytest
 from kvorum import AsyncClient, InvalidRequest
 from kvorum.testing import Cluster
 from kvorum_cli.main import run
-from kvorum_proto.stray_characters import variable_warnings
+from kvorum_proto.text.stray_characters import variable_warnings
 from kvorum_server.options import load
 
 

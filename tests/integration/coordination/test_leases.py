@@ -27,7 +27,7 @@ from kvorum._kv.lease import BlockingLease
 from kvorum._kv.lease_commands import KEYS_PER_PAGE
 from kvorum._kv.lease_keeper import SHOWN_LEASE_BITS
 from kvorum._transactions.global_read_lock import global_read_lock
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 from tests.kit.cluster import (
     LONG_TTL,
     WAIT_TIMEOUT_SECONDS,

@@ -20,8 +20,8 @@ from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.round import send_round
 from kvorum_cli.commands import lock as lock_command
 from kvorum_cli.exits import Stop
-from kvorum_proto.clock import boot_time
 from kvorum_proto.command_pb2 import Decide, Prepare, Submission
+from kvorum_proto.runtime.clock import boot_time
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 
 TTL = 30.0

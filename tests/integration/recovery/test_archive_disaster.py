@@ -19,7 +19,7 @@ from kvorum import KvorumError, PermissionDenied
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import locate, time_text
 from kvorum._archive.state import archived_state
-from kvorum_proto.times import from_microseconds
+from kvorum_proto.text.times import from_microseconds
 from tests.integration.support.archive import contents, now_us
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, NodeProcess, run_program
 from tests.kit.fork_server import KVORUM

@@ -31,7 +31,7 @@ from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum_cli.commands.revert import PREVIEW_KEYS_MAX
 from kvorum_cli.main import run
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
-from kvorum_proto.times import parse_time
+from kvorum_proto.text.times import parse_time
 from kvorum_proto.wire.backup_file import BackupWriter, encode_item
 from kvorum_proto.wire.tokens import partition_of
 from tests.integration.support.cli import up

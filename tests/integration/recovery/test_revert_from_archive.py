@@ -16,7 +16,7 @@ from kvorum._archive.objects import show_nothing
 from kvorum._archive.options import Options
 from kvorum._archive.store import DirectoryStore
 from kvorum._undo.sources import ReadProgress
-from kvorum_proto.threads import in_daemon_thread
+from kvorum_proto.runtime.threads import in_daemon_thread
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager, suppress
 from kvorum import LeaseNotFound
 from kvorum._io.environment import Environment
 from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 from tests.lock_model.comparison.actors import PATIENCE, Tasks, Threads
 from tests.lock_model.comparison.differences import NEW_WARNING
 from tests.lock_model.comparison.script import ACQUISITIONS, OBJECTS, PERMITS, READS, Result

@@ -11,7 +11,7 @@ from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import DirectoryStore
 from kvorum._archive.upkeep import oldest_needed
-from kvorum_proto.times import MICROSECOND
+from kvorum_proto.text.times import MICROSECOND
 from tests.archive_model.site import Site as SimulatedSite
 from tests.integration.support.archive import Site, contents
 

@@ -7,7 +7,7 @@ import pytest
 from kvorum import InvalidRequest
 from kvorum._kv.timeline import Timeline
 from kvorum._undo.snapshots import past
-from kvorum_proto.times import to_microseconds
+from kvorum_proto.text.times import to_microseconds
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client
 
 DAY = 86_400

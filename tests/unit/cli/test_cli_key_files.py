@@ -18,7 +18,7 @@ from kvorum_cli.commands.key_files import (
     export_line,
 )
 from kvorum_cli.new_file import new_file
-from kvorum_proto.staged_file import staged_file
+from kvorum_proto.files.staged_file import staged_file
 
 VALID_LINE = '{"key": "a", "value": "1"}\n'
 ENTRIES = [FileEntry("größe".encode(), b"\xff"), FileEntry(b"empty", b"")]

@@ -29,7 +29,7 @@ from kvorum_cli.local.cluster import (
     require_server,
 )
 from kvorum_cli.views.table import NodeView
-from kvorum_proto.lost_nodes import write_lost_nodes
+from kvorum_proto.files.lost_nodes import write_lost_nodes
 from tests.kit.cluster import free_ports
 from tests.kit.shell import KVORUM
 from tests.unit.cli.sample_status import NODE

@@ -17,7 +17,7 @@ from kvorum_cli.views.table import (
     side_by_side,
     table_of,
 )
-from kvorum_proto.amounts import human_size
+from kvorum_proto.text.amounts import human_size
 from tests.unit.cli.sample_status import ALL, CATALOG, DATA, NODE
 
 

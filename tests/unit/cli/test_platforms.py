@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.local.machine import sync_times_ms
-from kvorum_proto.durability import full_sync, make_durably
+from kvorum_proto.files.durability import full_sync, make_durably
 from kvorum_proto.wire.stream import KEEPALIVE, dial
 from tests.kit.local_node import local_node
 

@@ -12,8 +12,8 @@ from kvorum._io import login as module
 from kvorum._io.channel import UNAUTHENTICATED
 from kvorum._io.login import LoggedIn, Login, login_of
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
+from kvorum_proto.credentials.user_claim import claim_of
 from kvorum_proto.net.tls import TLS_REQUIRED
-from kvorum_proto.user_claim import claim_of
 from kvorum_proto.wire.stream import StreamBroken
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from kvorum_proto.amounts import amount_of
+from kvorum_proto.text.amounts import amount_of
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import election_quorum, majority, write_quorum

@@ -9,8 +9,8 @@ import pytest
 from kvorum_cli.commands.archive import follow
 from kvorum_cli.commands.txn_text import parse
 from kvorum_cli.settings import Seconds
-from kvorum_proto.amounts import amount_of, parse_amount, parse_limits
-from kvorum_proto.times import parse_time
+from kvorum_proto.text.amounts import amount_of, parse_amount, parse_limits
+from kvorum_proto.text.times import parse_time
 
 DURATION_UNITS = [
     (604_800, ["w", "W", "week", "weeks"]),

@@ -8,7 +8,7 @@ import pytest
 from kvorum import InvalidRequest
 from kvorum._io.login import login_of
 from kvorum_cli.passwords import read_password
-from kvorum_proto.password_file import read_password_file
+from kvorum_proto.credentials.password_file import read_password_file
 
 
 @pytest.mark.parametrize("ending", ["", "\n", "\r\n", "\n\n", "\r\n\r\n"])

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from kvorum_proto.quoting import as_typed
+from kvorum_proto.text.quoting import as_typed
 
 PARTS = ["", "a", "7", " ", "  ", "ö", "\udcff", "\xa0", "$(echo x)", *"\n\t\x1b\\'\"`%-!#*~;"]
 

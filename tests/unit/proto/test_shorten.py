@@ -1,6 +1,6 @@
 """Tests for shortening error messages that quote long values."""
 
-from kvorum_proto.shorten import MESSAGE_LENGTH_MAX, shorten
+from kvorum_proto.text.shorten import MESSAGE_LENGTH_MAX, shorten
 
 
 def test_readable_message_is_unchanged() -> None:

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from kvorum_proto.threads import in_thread
+from kvorum_proto.runtime.threads import in_thread
 
 
 async def test_call_without_thread_pool_runs_in_another_thread() -> None:

@@ -6,7 +6,7 @@ from datetime import UTC, date, datetime, timedelta, timezone
 
 import pytest
 
-from kvorum_proto.times import RelativeTime, from_microseconds, parse_time
+from kvorum_proto.text.times import RelativeTime, from_microseconds, parse_time
 
 NOON = [
     "2026-09-01 08:00",

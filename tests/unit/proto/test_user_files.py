@@ -9,7 +9,7 @@ import pytest
 from kvorum_cli.local.cluster import load_manifest
 from kvorum_cli.main import run
 from kvorum_cli.settings import UserPath
-from kvorum_proto.user_files import decode_text, expand_home
+from kvorum_proto.files.user_files import decode_text, expand_home
 from kvorum_server.offline import path_of
 from kvorum_server.options import load
 

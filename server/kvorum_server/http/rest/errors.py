@@ -8,7 +8,7 @@ from typing import Final
 from aiohttp import web
 
 from kvorum import ClientClosed, Compacted, KvorumError
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.gateway.statuses import error_status
 
 HEADERS: Final = {

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, ErrorCode
-from kvorum_proto.shorten import shorten
+from kvorum_proto.text.shorten import shorten
 from kvorum_server.transport.call_guard import Authorize, NoLogin, requirement_of, status_of
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.http2.call import PLAIN, UNARY, Call, CallCounts, CallHandler

@@ -23,7 +23,7 @@ from kvorum._kv import lease_keeper
 from kvorum._recipes.locks.lock import BlockingLock, Lock
 from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.recipe import recipe_prefix
-from kvorum_proto.clock import boot_time
+from kvorum_proto.runtime.clock import boot_time
 from tests.kit.cluster import LONG_TTL, UNREACHABLE, Cluster, eventually, running_cluster
 
 TTL = 1.5

@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import (
     SetTokenKey,
     Submission,
 )
-from kvorum_proto.passwords import hash_password, verify_password
+from kvorum_proto.credentials.passwords import hash_password, verify_password
 from kvorum_server.auth.accounts import REMOVED_USERS_MAX, AccountTable
 from kvorum_server.auth.tokens import Identity, InvalidToken, make_token, read_token
 from kvorum_server.state_machine import CatalogRejection

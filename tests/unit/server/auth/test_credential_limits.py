@@ -10,9 +10,9 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.backup_pb2 import BackupUsers
+from kvorum_proto.credentials.passwords import hash_password
 from kvorum_proto.kv_pb2 import ClientHello, ServerHello, WatchFrame
 from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL
-from kvorum_proto.passwords import hash_password
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.attempts import FAILURES_MAX

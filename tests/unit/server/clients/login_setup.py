@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.passwords import hash_password
+from kvorum_proto.credentials.passwords import hash_password
 from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller

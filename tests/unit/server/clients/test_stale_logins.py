@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.credentials.passwords import hash_password
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.net.certificate_names import Names
-from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.events import Proposed, Queried

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum_proto.amounts import unit_of
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import SessionOpenResult, SetMember
 from kvorum_proto.kv_pb2 import ClientFrame, Proposal
 from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_proto.text.amounts import unit_of
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS
 from kvorum_server.config import KIB, MIB, Config

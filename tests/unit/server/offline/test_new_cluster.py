@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.files.lost_nodes import read_lost_nodes
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_proto.lost_nodes import read_lost_nodes
 from kvorum_server.config import ConfigError
 from kvorum_server.events import Proposed
 from kvorum_server.offline import ToolError

@@ -15,8 +15,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from kvorum_proto.durability import full_sync, sync_directory
-from kvorum_proto.user_files import private_opener
+from kvorum_proto.files.durability import full_sync, sync_directory
+from kvorum_proto.files.user_files import private_opener
 
 DESCRIPTORS = "/proc/self/fd"
 ABANDONED_SECONDS = 60

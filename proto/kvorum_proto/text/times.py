@@ -4,7 +4,7 @@ import re
 import time
 from datetime import UTC, date, datetime, timedelta, timezone
 
-from kvorum_proto.amounts import AmbiguousDuration, duration_ms
+from kvorum_proto.text.amounts import AmbiguousDuration, duration_ms
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND = timedelta(microseconds=1)

@@ -3,7 +3,7 @@
 import os
 from typing import BinaryIO
 
-from kvorum_proto.user_files import decode_text, expand_home
+from kvorum_proto.files.user_files import decode_text, expand_home
 
 FILE_BYTES_MAX = 64 * 1024
 

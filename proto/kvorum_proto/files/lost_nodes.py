@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterable
 from pathlib import Path
 
-from kvorum_proto.staged_file import write_durably
+from kvorum_proto.files.staged_file import write_durably
 
 FILE = "lost-nodes.json"
 

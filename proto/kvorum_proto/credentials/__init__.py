@@ -1,0 +1,1 @@
+"""Passwords, and the user name that a client claims."""

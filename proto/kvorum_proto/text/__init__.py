@@ -1,0 +1,1 @@
+"""Parsing the text that users enter, and showing it safely."""
