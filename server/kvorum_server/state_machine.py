@@ -179,25 +179,6 @@ class StateMachine(Protocol):
         """
         ...
 
-    def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the `submissions` that must not run yet, because an earlier request
-        waits for the same keys (see ``kv/transactions/lock_queue.py``).
-
-        The waiting requests are not replicated, so calling this from ``apply`` would make replicas
-        diverge.
-        """
-        ...
-
-    def lease_keys(self, lease: int) -> int:
-        """Return the number of keys attached to `lease`, or 0 if it does not exist."""
-        ...
-
-    def prepared_keys(self, transaction: bytes) -> int:
-        """Return the number of reads and writes that `transaction` has prepared in this group."""
-        ...
-
-    def keys_of_lease(self, lease: int) -> Iterable[bytes]: ...
-
     def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
         """Return a prefetch for `requests`, or None if they read too few rows to need one."""
         ...

@@ -16,7 +16,6 @@ from kvorum_server.gateway.hold import Hold
 from kvorum_server.gateway.sdk import FIRST_KEY, RESERVED, prefix_end
 from kvorum_server.gateway.statuses import NO_LEADER
 from kvorum_server.gateway.subscription import has_leader_contact
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.status import Status
 from kvorum_server.types import TO_THE_END
@@ -105,11 +104,11 @@ class Keyspace:
         block. Queries with ``Range.includes_compacted`` can still read them.
         """
         replica = self._manager.replicas.get(self.group)
-        machine = None if replica is None else replica.machine
-        if not isinstance(machine, KvMachine):
+        partition = None if replica is None else replica.partition
+        if partition is None:
             return Hold(lambda: None)
-        cleaner = machine.cleaner
-        revision = machine.status().compacted_revision
+        cleaner = partition.cleaner
+        revision = partition.status().compacted_revision
         cleaner.hold(revision)
         return Hold(lambda: cleaner.release(revision))
 

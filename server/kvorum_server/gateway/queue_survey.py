@@ -18,7 +18,6 @@ from kvorum_server.auth.tokens import RESCUE
 from kvorum_server.gateway.backend import Backend, NodeParts
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.sdk import Inspection, Keys, RecipeKey, prefix_end
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.admission.space import QUEUE_PREFIX
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -101,11 +100,11 @@ def _prefixes(node: NodeParts) -> Iterator[RecipeKey]:
     """Yield the key prefix of each queue in the partitions that `node` leads."""
     end = prefix_end(QUEUE_PREFIX)
     for _, replica in sorted(node.manager.replicas.items()):
-        machine = replica.machine
-        if not (replica.is_leader and isinstance(machine, KvMachine)):
+        partition = replica.partition
+        if partition is None or not replica.is_leader:
             continue
         start = QUEUE_PREFIX
-        while key := machine.first_key(start, end):
+        while key := partition.first_key(start, end):
             name = key.removeprefix(QUEUE_PREFIX).partition(b"\x00")[0]
             yield RecipeKey(QUEUE_PREFIX + name + b"\x00")
             start = QUEUE_PREFIX + name + b"\x01"

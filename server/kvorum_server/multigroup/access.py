@@ -374,13 +374,13 @@ class Access:
         permissions = self.permissions(identity, allow_stale=allow_stale)
         if isinstance(permissions, Error):
             return permissions
-        is_catalog = replica.group == CATALOG_GROUP
-        user = self.user(identity.name) if is_catalog and identity is not None else None
+        partition = replica.partition
+        user = self.user(identity.name) if partition is None and identity is not None else None
         return Authorizer(
             permissions,
             0 if identity is None else identity.number,
             replica.group,
-            replica.machine.keys_of_lease,
+            (lambda _: ()) if partition is None else partition.keys_of_lease,
             partial(self.auditor.denied, request.connection, identity),
             self.config,
             password_owner=user.name if user is not None and user.HasField("password") else "",

@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 
 from kvorum_server.auth.accounts import AccountTable
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.replica import Replica
 
 COMMANDS_MAX = 256
@@ -15,9 +14,9 @@ def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -
     more may remain. The leases of a user that was removed with ``keep_leases`` are left to expire.
     """
     machines = [
-        (replica, replica.machine)
+        (replica, replica.partition)
         for replica in replicas
-        if replica.is_leader and isinstance(replica.machine, KvMachine)
+        if replica.is_leader and replica.partition is not None
     ]
     owners = {user for _, machine in machines for user in machine.owners()}
     if not owners:

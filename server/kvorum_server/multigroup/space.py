@@ -21,7 +21,6 @@ from typing import Final
 
 from kvorum_server.config import MIB, Config
 from kvorum_server.events import Ticked
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.replica.replica import Replica
 from kvorum_server.storage.disk_space import SpaceStatus, resume_bytes
@@ -148,9 +147,9 @@ class DiskSpace:
         A partition gets nothing once full disks have blocked its writes for ``SHORTAGE_MS``.
         """
         histories = [
-            (replica.machine.undo_history, replica)
+            (replica.partition.undo_history, replica)
             for replica in self.replicas.values()
-            if isinstance(replica.machine, KvMachine) and not replica.consensus.rebuilding
+            if replica.partition is not None and not replica.consensus.rebuilding
         ]
         share = size_limit(budget_bytes, [history.size_bytes() for history, _ in histories])
         self._full_since = {
@@ -191,11 +190,11 @@ class DiskSpace:
         is_paused = False
         spare_bytes = min(self.status.free_bytes, self._config.disk_reserve_bytes)
         for replica in self.replicas.values():
-            machine = replica.machine
-            if isinstance(machine, KvMachine) and not replica.consensus.rebuilding:
+            partition = replica.partition
+            if partition is not None and not replica.consensus.rebuilding:
                 share = spare_bytes // len(self.replicas)
-                machine.pacing.update(share if replica.quorum_is_full() else None)
-                is_paused |= machine.pacing.is_paused
+                partition.pacing.update(share if replica.quorum_is_full() else None)
+                is_paused |= partition.pacing.is_paused
         self.checkpoints.check_logs(disk_full=self.status.is_full, deletes_are_paused=is_paused)
         return has_history
 
@@ -208,11 +207,11 @@ class DiskSpace:
             replica = self.replicas[group]
             if replica.consensus.rebuilding:
                 continue
-            machine = replica.machine
-            self._is_clean = not machine.collect_garbage()
-            if isinstance(machine, KvMachine):
-                self.garbage_bytes += machine.cleaner.freed_bytes
-                machine.cleaner.freed_bytes = 0
+            self._is_clean = not replica.machine.collect_garbage()
+            partition = replica.partition
+            if partition is not None:
+                self.garbage_bytes += partition.cleaner.freed_bytes
+                partition.cleaner.freed_bytes = 0
             if not self._is_clean:
                 return True
         self.cleanups += 1

@@ -25,7 +25,6 @@ from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import exceeded_limit
 from kvorum_server.config import Config
 from kvorum_server.events import WatchesRequested
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watches.changes import Changes, Position
 from kvorum_server.kv.watches.watch import GroupWatch, GroupWatches, WatchFilter
 from kvorum_server.kv.watches.watch_index import KEY_SPACE_END
@@ -292,8 +291,8 @@ class WatchManager:
         del self._groups[group]
         self._fresh_at.pop(group, None)
         replica = self._replicas.get(group)
-        if replica is not None and isinstance(replica.machine, KvMachine):
-            replica.machine.changes.ignore()
+        if replica is not None and replica.partition is not None:
+            replica.partition.changes.ignore()
 
     def is_watched(self, group: GroupId) -> bool:
         return group in self._groups
@@ -312,7 +311,8 @@ class WatchManager:
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.rebuilding:
             return None
-        return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
+        partition = replica.partition
+        return None if partition is None else partition.changes
 
     def _must_move_watches(self, group: GroupId, now: int) -> bool:
         """Return whether the watches of `group` must resume on another node.

@@ -24,7 +24,6 @@ from kvorum_server.compilation import is_compiled
 from kvorum_server.config import UINT32_MAX, UINT64_MAX
 from kvorum_server.consensus.quorum import election_quorum, spare_voters, survives, write_quorum
 from kvorum_server.consensus.ready import Status
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import reachable
 from kvorum_server.multigroup.raised_limits import highest_limits
@@ -140,9 +139,9 @@ def cluster_usage(manager: "ReplicaManager") -> list[LimitUsage]:
     """
     catalog = manager.directory.catalog
     led = [
-        (group, replica.machine.config, replica.machine.usage())
+        (group, replica.partition.config, replica.partition.usage())
         for group, replica in sorted(manager.replicas.items())
-        if replica.is_leader and isinstance(replica.machine, KvMachine)
+        if replica.is_leader and replica.partition is not None
     ]
     if not led:
         known = {} if catalog is None else limits_of(catalog.config)
@@ -312,16 +311,16 @@ def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitne
         if status.role.value == "leader"
         else None,
     )
-    if replica.is_leader and isinstance(replica.machine, KvMachine):
-        group.expiry_lag_ms = replica.machine.expiry_lag_ms
+    if replica.is_leader and replica.partition is not None:
+        group.expiry_lag_ms = replica.partition.expiry_lag_ms
     _add_history(group, replica)
     return group
 
 
 def _add_history(group: GroupStatus, replica: Replica) -> None:
-    if replica.consensus.rebuilding or not isinstance(replica.machine, KvMachine):
+    if replica.consensus.rebuilding or replica.partition is None:
         return
-    history = replica.machine.undo_history
+    history = replica.partition.undo_history
     group.history_since = history.oldest_time_us() / 1e6
     group.history_bytes = history.size_bytes()
     group.undo_budget_bytes = history.budget_bytes

@@ -168,22 +168,6 @@ class CatalogMachine:
         before a password change could otherwise remain valid.
         """
 
-    def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return [], because the catalog has no locks."""
-        return []
-
-    def lease_keys(self, _: int) -> int:
-        """Return 0, because the catalog has no leases."""
-        return 0
-
-    def prepared_keys(self, _: bytes) -> int:
-        """Return 0, because the catalog has no transactions."""
-        return 0
-
-    def keys_of_lease(self, _: int) -> Iterable[bytes]:
-        """Return no keys, because the catalog has no leases."""
-        return ()
-
     def admit(self, submission: Submission) -> Error | None:
         if submission.ByteSize() > self.config.request_bytes_max:
             limit = self.config.request_bytes_max

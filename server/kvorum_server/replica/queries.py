@@ -20,7 +20,6 @@ from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.events import Abandoned, Queried
 from kvorum_server.kv.commands.validation import check_query_lengths
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.reads import ReadQueue
@@ -127,9 +126,8 @@ class Queries:
         A revocation skips locked keys, and its client then polls the lease. This happens when the
         release of a lock overtakes the ``finish`` command of a fenced write.
         """
-        replica = self._replica
-        machine = replica.machine
-        if replica.is_leader and isinstance(machine, KvMachine) and machine.request_expiry(lease):
+        partition = self._replica.partition
+        if self._replica.is_leader and partition is not None and partition.request_expiry(lease):
             self._requests.unblock_query()
 
     def request_read_index(self, outbox: Outbox) -> None:

@@ -89,10 +89,12 @@ class Requests:
 
     def _lease_keys(self, lease: int) -> int:
         # Not bound in advance, because a snapshot replaces the machine.
-        return self._replica.machine.lease_keys(lease)
+        partition = self._replica.partition
+        return 0 if partition is None else partition.lease_keys(lease)
 
     def _prepared_keys(self, transaction: bytes) -> int:
-        return self._replica.machine.prepared_keys(transaction)
+        partition = self._replica.partition
+        return 0 if partition is None else partition.prepared_keys(transaction)
 
     def work_of(self, submission: Submission) -> int:
         return self._batcher.work_of(submission)

@@ -9,7 +9,6 @@ from itertools import islice
 from typing import Final
 
 from kvorum_proto.command_pb2 import CommandBatch, Submission
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import Admitted
 
@@ -50,8 +49,8 @@ class Upkeep:
         Each kind has its own slot, so that no kind can starve another. The caller resubmits the
         command while it is due.
         """
-        machine = self._replica.machine
-        steps = machine.in_steps(submission) if isinstance(machine, KvMachine) else [submission]
+        partition = self._replica.partition
+        steps = [submission] if partition is None else partition.in_steps(submission)
         self._submit_to_slot([_own_command(step) for step in steps])
 
     def _submit_to_slot(self, steps: list[Admitted]) -> None:
@@ -73,8 +72,8 @@ class Upkeep:
         return commands
 
     def _submit_awaited_expiry(self) -> None:
-        machine = self._replica.machine
-        expiry = machine.awaited_expiry() if isinstance(machine, KvMachine) else None
+        partition = self._replica.partition
+        expiry = None if partition is None else partition.awaited_expiry()
         if expiry is not None and not self._replica.stopping:
             self._submit_to_slot([_in_slot(expiry, AWAITED_EXPIRY)])
 

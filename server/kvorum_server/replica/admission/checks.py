@@ -6,6 +6,7 @@ from kvorum_proto.wire.rules import STORAGE_QUOTA
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.locks import locked
+from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.admission.levels import check_level
 from kvorum_server.replica.admission.parsing import MalformedBatch, ParsedBatch, parse
 from kvorum_server.replica.admission.space import needs_space
@@ -46,7 +47,9 @@ def admit(
     except MalformedBatch as malformed:
         rejection = error_result(MALFORMED, str(malformed))
         return Admitted([], [], b"", list(ids), [rejection] * len(ids))
-    yielding = machine.must_yield(parsed.submissions, log_time)
+    yielding: list[int] = []
+    if isinstance(machine, KvMachine):
+        yielding = machine.must_yield(parsed.submissions, log_time)
     if yielding and level >= RESERVATION_LEVEL:
         _mark_yielding(parsed, yielding)
     elif yielding:

@@ -7,7 +7,6 @@ from kvorum_proto.command_pb2 import BUSY, Error, Result
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.events import Abandoned, Proposed
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.admission.checks import admit
 from kvorum_server.replica.admission.pacing import only_renewals, paced
 from kvorum_server.replica.admission.queue import AdmissionQueue
@@ -128,9 +127,9 @@ class Admission:
         )
         if proposed.urgent:
             admitted = only_renewals(admitted)
-        machine = replica.machine
-        if isinstance(machine, KvMachine) and machine.ttl_pacing.is_active:
-            admitted = paced(admitted, machine.ttl_pacing, connection)
+        partition = replica.partition
+        if partition is not None and partition.ttl_pacing.is_active:
+            admitted = paced(admitted, partition.ttl_pacing, connection)
         if admitted.rejected_ids:
             replica.reply(connection, admitted.rejected_ids, admitted.rejections, outbox)
         self._requests.add(proposed, admitted, arrived_at, is_limited=not _is_exempt(proposed))
