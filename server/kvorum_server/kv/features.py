@@ -26,6 +26,27 @@ class Features:
         self.row_format: Final = row_format
         """The format for the highest level of any applied entry."""
 
+        # `kvorum_proto.levels` describes these features.
+        self.can_raise_limits: Final = level >= levels.RAISED_LIMITS_LEVEL
+        self.has_distinct_lease_ids: Final = level >= levels.DISTINCT_IDS_LEVEL
+        self.has_forgotten_outcomes: Final = level >= levels.FORGOTTEN_OUTCOME_LEVEL
+        self.has_many_partitions: Final = level >= levels.MANY_PARTITIONS_LEVEL
+        self.has_reservations: Final = level >= levels.RESERVATION_LEVEL
+        self.has_reworded_rejections: Final = level >= levels.REWORDED_LEVEL
+        self.has_sweeps: Final = level >= levels.SWEEP_LEVEL
+        self.has_user_limits: Final = level >= levels.USER_LIMITS_LEVEL
+        self.has_users: Final = level >= levels.USERS_LEVEL
+        self.has_value_rows: Final = level >= levels.FORMAT_3_LEVEL
+        self.limits_abort_backlog: Final = level >= levels.ABORT_BACKLOG_LEVEL
+        self.limits_delete_bytes: Final = level >= levels.DELETE_STEP_LEVEL
+        self.names_bounds: Final = level >= levels.BOUNDS_MESSAGE_LEVEL
+        self.names_rules: Final = level >= levels.RULES_LEVEL
+        self.records_times: Final = level >= levels.TIMELINE_LEVEL
+        self.rejects_partial_gets: Final = level >= levels.COMPLETE_GETS_LEVEL
+        self.separates_large_values: Final = level >= levels.LARGE_VALUES_LEVEL
+        self.skips_unsettled: Final = level >= levels.SKIP_UNSETTLED_LEVEL
+        self.stores_request_ids: Final = level >= levels.REQUEST_IDS_LEVEL
+
         self.enforces_ttls: Final = level >= levels.OVERDUE_KEYS_LEVEL
         """A key expires once its TTL has passed, even before the leader proposes the expiry."""
         self.records_range_deletes: Final = level >= levels.RANGE_DELETE_IDS_LEVEL
@@ -51,4 +72,10 @@ class Features:
         """Event trailers record the size of the history."""
 
 
+def features_at(level: int) -> Features:
+    """Return the features of a partition that has applied only entries of `level`."""
+    return Features(level, rows_format(level))
+
+
 NO_FEATURES: Final = Features(level=0, row_format=1)
+ALL_FEATURES: Final = features_at(levels.FEATURE_LEVEL)

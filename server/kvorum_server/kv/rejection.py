@@ -11,9 +11,9 @@ only from a new feature level. See ``legacy_message`` in :class:`Rejection`.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
-from kvorum_proto.levels import BOUNDS_MESSAGE_LEVEL, REWORDED_LEVEL, RULES_LEVEL
 from kvorum_proto.wire.rules import DUPLICATE_KEY
 from kvorum_proto.wire.tokens import TokenRange
+from kvorum_server.kv.features import Features
 
 
 class Rejection(Exception):
@@ -44,14 +44,14 @@ class Rejection(Exception):
     def result(self) -> Result:
         return Result(error=self.error)
 
-    def stored_result(self, level: int) -> bytes:
-        """Return the encoded Result in the wording of the entry's `level`."""
+    def stored_result(self, features: Features) -> bytes:
+        """Return the encoded Result in the wording of the entry's `features`."""
         result = self.result()
-        if self._legacy_message and level < REWORDED_LEVEL:
+        if self._legacy_message and not features.has_reworded_rejections:
             result.error.message = self._legacy_message
-        elif self._level_6_message and level < BOUNDS_MESSAGE_LEVEL:
+        elif self._level_6_message and not features.names_bounds:
             result.error.message = self._level_6_message
-        if level < RULES_LEVEL:
+        if not features.names_rules:
             result.error.rule = ""
         return result.SerializeToString()
 

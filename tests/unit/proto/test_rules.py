@@ -12,6 +12,7 @@ from kvorum_proto.wire.rules import (
     rule_of,
 )
 from kvorum_server.clients.logins import LoginRejected, check_encrypted
+from kvorum_server.kv.features import features_at
 from kvorum_server.kv.rejection import duplicate_key
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -44,6 +45,7 @@ def test_unencrypted_password_differs_from_disabled_auth():
 
 
 def test_stored_result_has_the_field_from_level_6():
-    old, new = (wire.Result.FromString(duplicate_key().stored_result(n)).error for n in (5, 6))
+    stored = [duplicate_key().stored_result(features_at(level)) for level in (5, 6)]
+    old, new = (wire.Result.FromString(result).error for result in stored)
     assert (old.rule, new.rule) == ("", DUPLICATE_KEY)
     assert rule_of(old) == DUPLICATE_KEY

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum_proto.command_pb2 import Compare, ErrorCode, Operation, Result, Txn
-from kvorum_proto.levels import COMPLETE_GETS_LEVEL
 from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.kv.commands.sweep import key_weight
+from kvorum_server.kv.features import Features
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import SUMMARY
 from kvorum_server.kv.versions.mvcc import Versions, value_of
@@ -61,15 +61,15 @@ class TxnExecution:
         "_compared",
         "_compared_weight",
         "_has_unnamed_keys",
-        "_level",
+        "_features",
         "_operations",
         "_versions",
     )
 
     def __init__(
-        self, versions: Versions, operations: Operations, budget: Budget, level: int
+        self, versions: Versions, operations: Operations, budget: Budget, features: Features
     ) -> None:
-        self._level = level
+        self._features = features
         self._compared = self._compared_weight = 0
         """The number of keys in compared ranges so far, and their total ``key_weight``."""
         self._has_unnamed_keys = False
@@ -131,7 +131,7 @@ class TxnExecution:
                 query = operation.range
                 operations.range(query, result, budget)
                 is_get = not query.range_end and not query.count_only
-                if is_get and result.range.next_key and self._level >= COMPLETE_GETS_LEVEL:
+                if is_get and result.range.next_key and self._features.rejects_partial_gets:
                     # A client would mistake the empty page for an absent key.
                     raise Rejection(
                         ErrorCode.LIMIT_EXCEEDED,

@@ -36,10 +36,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
-from kvorum_proto.levels import RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, WRITE_DELAY_MS_MAX, ticket_of
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.features import Features
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.transactions.footprint import (
     PLAIN_WRITES,
@@ -120,7 +120,9 @@ class LockQueue:
         """Whether any blocked request is queued, including expired ones not yet removed."""
         return bool(self._waiters)
 
-    def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
+    def record_result(
+        self, command: Submission, result: bytes, log_time: int, features: Features
+    ) -> None:
         """Add, extend or remove the waiter of `command`, which was applied with `result`."""
         footprint = footprint_of_command(command)
         if footprint is None:
@@ -130,11 +132,11 @@ class LockQueue:
         if entry is not None:
             footprint = entry.footprint
         is_locked = decoded.error.code == ErrorCode.LOCKED
-        if is_locked and command.must_yield and level >= RESERVATION_LEVEL:
+        if is_locked and command.must_yield and features.has_reservations:
             # A client that can make a reservation does so instead of becoming a waiter.
             if not command.may_reserve:
                 self.wait(footprint, log_time, has_yielded=True)
-        elif is_locked and _may_block_locks(command, level):
+        elif is_locked and _may_block_locks(command, features):
             self.wait(footprint, log_time)
         elif entry is None:
             return
@@ -527,10 +529,10 @@ class LockQueue:
                 del self._by_key[key]
 
 
-def _may_block_locks(command: Submission, level: int) -> bool:
+def _may_block_locks(command: Submission, features: Features) -> bool:
     """Return whether new locks may have to wait for `command`, which a lock has blocked."""
     if command.WhichOneof("command") in PLAIN_WRITES:
-        return level >= RESERVATION_LEVEL
+        return features.has_reservations
     # Transactions that write make reservations instead. As waiters, they could block each other in
     # different groups.
     return command.HasField("prepare") and not command.prepare.part.writes

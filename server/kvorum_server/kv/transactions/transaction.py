@@ -41,7 +41,6 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     TransactionsResult,
 )
-from kvorum_proto.levels import ABORT_BACKLOG_LEVEL, FORGOTTEN_OUTCOME_LEVEL, RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
@@ -192,7 +191,7 @@ class Transactions:
                 legacy_message="the transaction is prepared here already",
             )
         if (
-            self._versions.features.level >= FORGOTTEN_OUTCOME_LEVEL
+            self._versions.features.has_forgotten_outcomes
             and identity.primary == self._group
             and self.stamp > identity.not_after
         ):
@@ -231,7 +230,7 @@ class Transactions:
         if self.must_yield:
             raise yielded()
         intents = self.intents.make(part, budget)
-        if self._versions.features.level >= RESERVATION_LEVEL:
+        if self._versions.features.has_reservations:
             self.intents.check_leases(part)
         return intents
 
@@ -323,7 +322,7 @@ class Transactions:
         return ABORTED
 
     def _record_abort(self, identity: TransactionId, participants: tuple[GroupId, ...]) -> None:
-        if self._versions.features.level >= ABORT_BACKLOG_LEVEL:
+        if self._versions.features.limits_abort_backlog:
             # Aborts accumulate without limit while a participant is unavailable. Omitting the
             # notification is safe in both protocols, because it could also arrive before the
             # prepare. The participant then resolves the transaction when that has stalled.
@@ -358,7 +357,7 @@ class Transactions:
                 outcome = self._conclude(identity, committed=decide.commit)
         elif self.stamp > identity.not_after:
             outcome = self._outcome_without_record(identity)
-            if outcome == FORGOTTEN and self._versions.features.level >= FORGOTTEN_OUTCOME_LEVEL:
+            if outcome == FORGOTTEN and self._versions.features.has_forgotten_outcomes:
                 # An earlier duplicate may have committed the transaction. Among the codes for an
                 # unknown outcome, STALE_SEQUENCE is the one that no client library retries.
                 raise Rejection(
@@ -433,7 +432,7 @@ class Transactions:
         is a command because its entry advances the log time, which decides timeouts.
         """
         identity = recover.transaction
-        if self._versions.features.level < FORGOTTEN_OUTCOME_LEVEL:
+        if not self._versions.features.has_forgotten_outcomes:
             self._check_primary(identity)
         outcome = self._decisions.outcome(identity)
         if outcome == PENDING and identity.number not in self._prepared:
@@ -475,7 +474,7 @@ class Transactions:
         result.done.SetInParent()
 
     def forget(self, forget: Forget, result: Result, budget: Budget) -> None:
-        self._decisions.forget(forget, self.stamp, budget, self._versions.features.level)
+        self._decisions.forget(forget, self.stamp, budget, self._versions.features)
         result.done.SetInParent()
 
     def _check_primary(self, identity: TransactionId) -> None:

@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from heapq import merge
 
 from kvorum_proto.backup_pb2 import BackupGroup
-from kvorum_proto.levels import EXPIRING_KEYS_LEVEL, FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
+from kvorum_proto.levels import EXPIRING_KEYS_LEVEL
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, encode_lease
+from kvorum_server.kv.features import features_at
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, owner_in
 from kvorum_server.kv.sessions.lease_state import LeaseState, lease_row
 from kvorum_server.kv.sessions.ttl_index import TtlIndex
@@ -231,17 +232,18 @@ def restored_items(
     """
     prefix = table_prefix(space, Table.CURRENT)
     lease_prefix = table_prefix(space, Table.LEASE_KEY)
+    features = features_at(level)
     rows: dict[bytes, bytes | None] = {}
     for key, value, create_revision, mod_revision, version, lease in items:
         escaped = escape(key)
         head = VERSION.pack(create_revision, mod_revision, version, lease, 0, 0)
         row = head + value
-        if len(row) >= LARGE_VERSION_BYTES and level >= FORMAT_3_LEVEL:
+        if len(row) >= LARGE_VERSION_BYTES and features.has_value_rows:
             rows[value_row_key(space, mod_revision, escaped)] = value
             row = VERSION.pack(
                 create_revision, mod_revision, version, lease, REFERENCE_CHUNK, len(value)
             )
-        elif len(row) >= LARGE_VERSION_BYTES and level >= LARGE_VALUES_LEVEL:
+        elif len(row) >= LARGE_VERSION_BYTES and features.separates_large_values:
             rows[large_key(space, prefix + escaped)] = row
             row = head[:SUMMARY_BYTES]
         rows[prefix + escaped] = row

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, EventLeases, Item, Range
-from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
 from kvorum_server.kv.features import NO_FEATURES, Features
 from kvorum_server.kv.rows import (
     CHUNK_BYTES,
@@ -398,10 +397,7 @@ class Versions:
         if lease or old_lease:
             left = self._leases.move(escaped, old_lease, lease) if lease != old_lease else None
             record = event_leases(self._leases, old_lease, left, lease)
-        if (
-            len(value) + REFERENCE_BYTES >= LARGE_VERSION_BYTES
-            and self.features.level >= FORMAT_3_LEVEL
-        ):
+        if len(value) + REFERENCE_BYTES >= LARGE_VERSION_BYTES and self.features.has_value_rows:
             self._write(value_row_key(self.space, revision, escaped), None, value)
             version = self._record(key, b"", previous, create_revision, number, lease, len(value))
             self._cache.put(current, version + value)
@@ -454,7 +450,7 @@ class Versions:
         if (
             version is not None
             and len(version) >= LARGE_VERSION_BYTES
-            and self.features.level >= LARGE_VALUES_LEVEL
+            and self.features.separates_large_values
         ):
             self._write(large_key(self.space, row_key), old_large, version)
             version = version[:SUMMARY_BYTES]

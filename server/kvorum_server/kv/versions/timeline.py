@@ -100,7 +100,7 @@ class Timeline:
         """Start an entry that follows `revision`. `compacted` is the compacted revision."""
         self._first_revision = revision + 1
         self._authors.clear()
-        has_time = self.features.level >= TIMELINE_LEVEL and len(payload) >= ENTRY_TIME.size
+        has_time = self.features.records_times and len(payload) >= ENTRY_TIME.size
         has_time = has_time and payload[0] == TIME_TAG
         self.time_us = ENTRY_TIME.unpack_from(payload)[1] if has_time else 0
         if revision == compacted:

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.config import Config
-from kvorum_server.kv.features import Features
+from kvorum_server.kv.features import Features, features_at
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID
 from kvorum_server.kv.sessions.deadline_heap import SLACK
@@ -160,7 +160,7 @@ def test_generated_id_skips_a_run_of_taken_ids_without_reading_each(
 
 
 def test_every_partition_has_its_own_id_offset_from_level_8() -> None:
-    offsets = [id_offset_of(group, 8) for group in range(1, 65_537)]
+    offsets = [id_offset_of(group, features_at(8)) for group in range(1, 65_537)]
     assert len(set(offsets)) == len(offsets)
     assert max(offsets) < 2**52
-    assert [id_offset_of(group, 7) for group in range(1, 2049)] == offsets[:1024] * 2
+    assert [id_offset_of(group, features_at(7)) for group in range(1, 2049)] == offsets[:1024] * 2
