@@ -4,10 +4,11 @@ import uuid
 import warnings
 from contextlib import closing, contextmanager, suppress
 
+from kvorum_proto.clock import boot_time  # the path that the compared releases have too
+
 from kvorum import LeaseNotFound
 from kvorum._io.environment import Environment
 from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
-from kvorum_proto.runtime.clock import boot_time
 from tests.lock_model.comparison.actors import PATIENCE, Tasks, Threads
 from tests.lock_model.comparison.differences import NEW_WARNING
 from tests.lock_model.comparison.script import ACQUISITIONS, OBJECTS, PERMITS, READS, Result
