@@ -150,3 +150,18 @@ SHORT_STEPS_LEVEL: Final = 8
 """Even with raised limits, a node deletes at most ``STEP_KEYS_MAX`` keys and collects at most
 ``STEP_ITEMS_MAX`` items without pausing (see ``kvorum_server.cluster_limits``).
 """
+
+
+def level_rejection(action: str, needed: int, level: int | None = None) -> str:
+    """Return the message that `action` requires the level `needed`, in a cluster at `level`.
+
+    A replicated error must not use this message, whose wording may change.
+
+    >>> level_rejection("raising limits", 7)
+    "raising limits requires feature level 7; upgrade all nodes, then run 'kvorum cluster level 7'"
+    """
+    current = "" if level is None else f", but this cluster has {level}"
+    return (
+        f"{action} requires feature level {needed}{current}; upgrade all nodes, then run "
+        f"'kvorum cluster level {needed}'"
+    )

@@ -13,7 +13,7 @@ from kvorum._cluster.backup import all_of
 from kvorum._cluster.status import cluster_status, has_leaders
 from kvorum._core.results import Decoder
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._errors import Compacted, FutureRevision, InvalidRequest
+from kvorum._errors import Compacted, FutureRevision
 from kvorum._kv.key_value import KeyValue
 from kvorum._types import ArchiveStatus
 from kvorum_proto.archive_pb2 import SegmentGroup
@@ -75,11 +75,7 @@ class ChangeFeed:
     async def connect(self, purpose: str = "backup follow") -> bytes:
         """Check the feature level and the permission, and return the cluster's id."""
         await self._caller.table(purpose, None)  # connects, so that the level is known
-        if self._caller.dispatcher.directory.level < ARCHIVE_LEVEL:
-            raise InvalidRequest(
-                f"a continuous backup requires feature level {ARCHIVE_LEVEL}; upgrade all nodes "
-                "and run 'kvorum cluster level'"
-            )
+        self._caller.require(ARCHIVE_LEVEL, "a continuous backup")
         await self._catalog()  # fails without the capability `backup`
         return self._caller.dispatcher.cluster_id
 

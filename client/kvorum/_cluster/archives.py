@@ -26,7 +26,7 @@ The alert rule KvorumArchiveGap uses the same age.
 
 async def record_archive(caller: Caller, report: RecordArchive) -> None:
     await caller.table("record_archive", None)  # connects, which reveals the feature level
-    if caller.dispatcher.directory.level < ARCHIVE_REPORTS_LEVEL:
+    if not caller.supports(ARCHIVE_REPORTS_LEVEL):
         # A node of release 0.5 rejects a command with the other fields.
         report = RecordArchive(time_us=report.time_us, interval_seconds=report.interval_seconds)
     batch = CommandBatch(submissions=[Submission(record_archive=report)])

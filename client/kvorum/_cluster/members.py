@@ -18,7 +18,12 @@ from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
 from kvorum._types import Duration, Member, Membership
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
-from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
+from kvorum_proto.levels import (
+    EXPECTED_FIRST_LEVEL,
+    RAISED_LIMITS_LEVEL,
+    REPLICAS_LEVEL,
+    level_rejection,
+)
 from kvorum_proto.text.quoting import as_typed
 
 NAME = "the name of the member"
@@ -308,10 +313,8 @@ class MemberMethods(KeyValue):
         try:
             await _change(self._caller, submission, timeout)
         except Malformed:  # the catalog's leader does not know the command
-            raise InvalidRequest(
-                "changing the number of replicas requires feature level 6; upgrade all nodes, "
-                "then run 'kvorum cluster level 6'"
-            ) from None
+            message = level_rejection("changing the number of replicas", REPLICAS_LEVEL)
+            raise InvalidRequest(message) from None
 
     async def raise_limits(
         self, limits: Mapping[str, int], *, timeout: Duration | None = None
@@ -342,10 +345,7 @@ class MemberMethods(KeyValue):
         try:
             await _change(self._caller, submission, timeout)
         except Malformed:  # the catalog's leader does not know the command
-            raise InvalidRequest(
-                "raising limits requires feature level 7; upgrade all nodes, then run "
-                "'kvorum cluster level 7'"
-            ) from None
+            raise InvalidRequest(level_rejection("raising limits", RAISED_LIMITS_LEVEL)) from None
         await _await_limits(self._caller, wanted, deadline)
 
     async def raise_level(self, level: int, *, timeout: Duration | None = None) -> None:
@@ -463,11 +463,8 @@ def _check_cancellable(membership: Membership, name: str) -> None:
         )
     is_member = any(member.name == name for member in membership.members)
     if is_member and membership.level < EXPECTED_FIRST_LEVEL:
-        raise InvalidRequest(
-            f"cancelling a replacement with the member's name requires feature level "
-            f"{EXPECTED_FIRST_LEVEL}; upgrade all nodes, then run 'kvorum cluster level "
-            f"{EXPECTED_FIRST_LEVEL}'"
-        )
+        action = "cancelling a replacement with the member's name"
+        raise InvalidRequest(level_rejection(action, EXPECTED_FIRST_LEVEL, membership.level))
 
 
 async def _await_limits(caller: Caller, wanted: Mapping[str, int], deadline: float) -> None:

@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.credentials.passwords import PASSWORD_BYTES_MAX, hash_password
-from kvorum_proto.levels import EXPIRING_KEYS_LEVEL
+from kvorum_proto.levels import EXPIRING_KEYS_LEVEL, level_rejection
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.runtime.threads import in_thread
 
@@ -154,13 +154,11 @@ class UserMethods(KeyValue):
         )
         _check_known("user", name, list(numbers))
         count = None
-        if caller.dispatcher.directory.level >= EXPIRING_KEYS_LEVEL:
+        if caller.supports(EXPIRING_KEYS_LEVEL):
             count = await self._count_owned_keys(numbers[name], timeout)
         elif keep_keys:
-            raise InvalidRequest(
-                f"keeping the keys needs feature level {EXPIRING_KEYS_LEVEL}; run 'kvorum cluster "
-                f"level {EXPIRING_KEYS_LEVEL}', or remove the user's roles now and the user later"
-            )
+            rejection = level_rejection("keeping the keys", EXPIRING_KEYS_LEVEL)
+            raise InvalidRequest(f"{rejection}, or remove the user's roles now and the user later")
         submission = Submission()
         submission.remove_user.name = name
         submission.remove_user.keep_leases = keep_keys

@@ -35,7 +35,7 @@ from kvorum._kv.fence_locks import fence_locks, reads_of
 from kvorum._operations import INT64_MAX
 from kvorum._types import Duration
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.levels import FENCED_COMMANDS_LEVEL
+from kvorum_proto.levels import FENCED_COMMANDS_LEVEL, level_rejection
 
 T = TypeVar("T")
 
@@ -119,7 +119,7 @@ class _FencedWrite:
         if not self._remote:
             return await self._finish(self._start(None, may_wait=True))
         caller = self._caller
-        is_old = caller.dispatcher.directory.level < FENCED_COMMANDS_LEVEL
+        is_old = not caller.supports(FENCED_COMMANDS_LEVEL)
         self._check_support(is_old)
         with fence_locks(caller, self._route.group, self._remote, is_read_only=not is_old) as locks:
             identity = await locks.acquired(self._deadline)
@@ -137,17 +137,14 @@ class _FencedWrite:
     def _check_support(self, is_old: bool) -> None:
         put = self._operation.put
         is_unsupported_by_commit = self._arm == "txn" or put.lease or put.ttl_ms
+        action = "a write with the key and the lock in different partitions"
         if not self._caller.dispatcher.has_sessions:
-            need = "a client without sessions=False"
+            problem = f"{action} needs a client without sessions=False"
         elif is_old and is_unsupported_by_commit:
-            level = FENCED_COMMANDS_LEVEL
-            need = f"feature level {level} ('kvorum cluster level {level}')"
+            problem = level_rejection(action, FENCED_COMMANDS_LEVEL)
         else:
             return
-        raise InvalidRequest(
-            f"the key and the lock are in different partitions, so this write needs {need}; "
-            "alternatively, give both a common {tag}"
-        )
+        raise InvalidRequest(f"{problem}; alternatively, give both a common {{tag}}")
 
     def _start(
         self, within: wire.TransactionId | None, *, may_wait: bool

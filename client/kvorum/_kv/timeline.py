@@ -94,14 +94,10 @@ class Timeline:
     @property
     def is_recorded(self) -> bool:
         """Whether the cluster records times and authors."""
-        return self.caller.dispatcher.directory.level >= TIMELINE_LEVEL
+        return self.caller.supports(TIMELINE_LEVEL)
 
     def require(self, feature: str) -> None:
-        if not self.is_recorded:
-            raise InvalidRequest(
-                f"{feature} requires feature level {TIMELINE_LEVEL}; upgrade all nodes and run "
-                "'kvorum cluster level'"
-            )
+        self.caller.require(TIMELINE_LEVEL, feature)
 
     async def now(self) -> Revisions:
         """Return the current revisions, which include all committed transactions."""

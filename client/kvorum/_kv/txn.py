@@ -94,7 +94,7 @@ class TxnMethods(ClientBase):
         try:
             if fences:
                 response = await fenced_write(self._caller, batch, TXN, fences, timeout)
-            elif self._caller.dispatcher.directory.level >= TXN_QUERY_LEVEL and is_read_only(sent):
+            elif self._caller.supports(TXN_QUERY_LEVEL) and is_read_only(sent):
                 response = await self._caller.query(route, Query(txn=sent), TXN, timeout)
             else:
                 response = await self._caller.command(route, batch, TXN, timeout)

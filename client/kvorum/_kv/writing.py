@@ -238,7 +238,7 @@ class WriteMethods(ClientBase):
         revision = 0
         items: list[Item] = []
         # `delete_id` links the steps in the history, so that an undo selects exactly this delete.
-        has_id = not atomic and self._caller.dispatcher.directory.level >= RANGE_DELETE_IDS_LEVEL
+        has_id = not atomic and self._caller.supports(RANGE_DELETE_IDS_LEVEL)
         delete_id = self._caller.environment.randomness.getrandbits(64) if has_id else 0
 
         def start_step(group: int) -> Pending[wire.DeleteRangeResult]:

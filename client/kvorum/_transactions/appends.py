@@ -15,7 +15,7 @@ from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
 
 async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> list[Put]:
     """Return the puts that add `jobs`. Their delays start now."""
-    may_share = caller.dispatcher.directory.level >= RETRYING_QUEUES_LEVEL
+    may_share = caller.supports(RETRYING_QUEUES_LEVEL)
     times: dict[AnyQueue, int] = {}
     puts = []
     for queue, value, delay_ms in jobs:

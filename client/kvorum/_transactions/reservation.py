@@ -85,7 +85,7 @@ class Reservation:
         loop = asyncio.get_running_loop()
         route = self._caller.dispatcher.route(group)
         query = self._query(group, hold_seconds, activate=activate)
-        if self._granted and self._caller.dispatcher.directory.level >= RESERVATION_AGE_LEVEL:
+        if self._granted and self._caller.supports(RESERVATION_AGE_LEVEL):
             # Clients leave a queue one at a time. If each started at the end of the next queue, the
             # wait would grow with the product of the queues' lengths.
             query.reserve.waited_ms = int((loop.time() - self._created_at) * 1000)
@@ -120,7 +120,7 @@ class Reservation:
 
     @property
     def _is_supported(self) -> bool:
-        return self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
+        return self._caller.supports(RESERVATION_LEVEL)
 
     def _send(self, groups: list[int], hold_seconds: float, *, activate: bool = False) -> None:
         for group in groups:

@@ -66,7 +66,7 @@ class Retries:
     @property
     def may_reserve(self) -> bool:
         """Whether the transaction reserves its keys after at most `RANDOM_RETRIES` retries."""
-        is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
+        is_supported = self._caller.supports(RESERVATION_LEVEL)
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
     def record_rejection(self, sent_at: float) -> None:

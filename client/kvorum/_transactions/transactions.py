@@ -766,11 +766,7 @@ class Transaction:
                     raise
 
     def _check_level(self) -> None:
-        if (level := self._caller.dispatcher.directory.level) < WRITE_OPTIONS_LEVEL:
-            raise InvalidRequest(
-                f"TTLs, leases and jobs in transactions need feature level {WRITE_OPTIONS_LEVEL}, "
-                f"the cluster is at {level}; run 'kvorum cluster level {WRITE_OPTIONS_LEVEL}'"
-            )
+        self._caller.require(WRITE_OPTIONS_LEVEL, "a TTL, lease or job in a transaction")
 
     async def _grant_leases(self, table: RoutingTable, seconds: float) -> None:
         """Grant each put's `Lease` in the partition of its key, unless the lease exists there."""

@@ -25,7 +25,7 @@ UNKNOWN = (
 
 
 def records_ttls(caller: Caller) -> bool:
-    return caller.dispatcher.directory.level >= EXPIRY_HISTORY_LEVEL
+    return caller.supports(EXPIRY_HISTORY_LEVEL)
 
 
 class TtlClock(NamedTuple):

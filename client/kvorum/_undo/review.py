@@ -70,7 +70,7 @@ async def _authors(timeline: Timeline, keys: list[bytes]) -> dict[bytes, str]:
     missing = dict.fromkeys(keys)
     authors: dict[bytes, str] = {}
     # Before release 0.5, a node reads its whole history to find one key.
-    has_index = timeline.caller.dispatcher.directory.level >= UNDO_HISTORY_LEVEL
+    has_index = timeline.caller.supports(UNDO_HISTORY_LEVEL)
 
     def record(change: HistoryEvent | None) -> None:
         if change and change.time_us and change.item.key in missing:

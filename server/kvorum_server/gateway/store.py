@@ -11,7 +11,7 @@ from kvorum import InvalidRequest, Item, LeaseNotFound, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.levels import REQUEST_IDS_LEVEL
+from kvorum_proto.levels import REQUEST_IDS_LEVEL, level_rejection
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.node_client import NodeClient
@@ -107,10 +107,7 @@ async def _check_request_ids_level(backend: Backend, timeout: float) -> None:
     # This node's view of the feature level may be stale, so query the catalog.
     level = (await backend.client().membership(timeout=timeout)).level
     if level < REQUEST_IDS_LEVEL:
-        raise LevelTooLow(
-            f"request ids need feature level {REQUEST_IDS_LEVEL}, but this cluster has "
-            f"{level}; upgrade all nodes, then run 'kvorum cluster level {REQUEST_IDS_LEVEL}'"
-        )
+        raise LevelTooLow(level_rejection("a request id", REQUEST_IDS_LEVEL, level))
 
 
 async def _complete_txn(

@@ -49,6 +49,7 @@ from kvorum_proto.levels import (
     REVOCATION_LEVEL,
     TOKEN_RENEWAL_LEVEL,
     USERS_LEVEL,
+    level_rejection,
 )
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.peer_pb2 import Bootstrap
@@ -214,25 +215,13 @@ class CatalogMachine:
         if submission.HasField("set_token_key"):
             return _invalid("this command is internal; only cluster nodes may send it")
         if submission.HasField("rotate_token_key") and self.level < KEY_ROTATION_LEVEL:
-            return _invalid(
-                f"rotating the key requires feature level {KEY_ROTATION_LEVEL}, but this cluster "
-                f"has {self.level}; upgrade all nodes, then run "
-                f"'kvorum cluster level {KEY_ROTATION_LEVEL}'"
-            )
+            return _invalid(level_rejection("rotating the key", KEY_ROTATION_LEVEL, self.level))
         if submission.HasField("revoke_certificate") and self.level < REVOCATION_LEVEL:
-            return _invalid(
-                f"revoking certificates requires feature level {REVOCATION_LEVEL}, but this "
-                f"cluster has {self.level}; upgrade all nodes, then run "
-                f"'kvorum cluster level {REVOCATION_LEVEL}'"
-            )
+            return _invalid(level_rejection("revoking certificates", REVOCATION_LEVEL, self.level))
         if submission.HasField("revoke_certificate") and not submission.revoke_certificate.undo:
             return self._check_not_in_use(submission.revoke_certificate.serial)
         if self.level < USERS_LEVEL:
-            return _invalid(
-                f"users need feature level {USERS_LEVEL}, but this cluster has "
-                f"{self.level}; upgrade all nodes, then run 'kvorum cluster level "
-                f"{USERS_LEVEL}'"
-            )
+            return _invalid(level_rejection("managing users", USERS_LEVEL, self.level))
         if submission.HasField("set_auth") and submission.set_auth.enabled:
             reason = None if self.accounts.enabled else self._auth_obstacle()
             return _invalid(f"auth cannot be enabled yet: {reason}") if reason else None
@@ -265,9 +254,7 @@ class CatalogMachine:
     def _admit_replicas(self, replicas: int) -> Error | None:
         if self.level < REPLICAS_LEVEL:
             return _invalid(
-                f"changing the number of replicas requires feature level {REPLICAS_LEVEL}, but "
-                f"this cluster has {self.level}; upgrade all nodes, then run "
-                f"'kvorum cluster level {REPLICAS_LEVEL}'"
+                level_rejection("changing the number of replicas", REPLICAS_LEVEL, self.level)
             )
         quorum = self._bootstrap.write_quorum
         if write_quorum_problem(quorum, replicas=replicas, protocol=self._bootstrap.protocol):
@@ -293,7 +280,7 @@ class CatalogMachine:
 
     def _limits_problem(self, limits: Mapping[str, int]) -> str | None:
         if self.level < RAISED_LIMITS_LEVEL:
-            return (
+            return (  # a replicated result can have this text
                 f"raising limits requires feature level {RAISED_LIMITS_LEVEL}, but this cluster "
                 f"has {self.level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {RAISED_LIMITS_LEVEL}'"

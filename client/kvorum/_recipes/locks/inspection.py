@@ -105,7 +105,7 @@ async def list_locks(
             raise
         # Nodes before release 0.6 list locks only for a user that may read all keys.
         raise PermissionDenied(f"{error}; give the name of a lock that you may read") from None
-    if client.caller.dispatcher.directory.level < TIMELINE_LEVEL:
+    if not client.caller.supports(TIMELINE_LEVEL):
         return tuple(found.values())
     ages = _Ages(client, timeout)
     return tuple([await ages.dated(key, info) for key, info in found.items()])
@@ -173,7 +173,7 @@ async def break_hold(
     batch = CommandBatch()
     revoke = batch.submissions.add().lease_revoke
     revoke.lease = info.lease
-    if caller.dispatcher.directory.level >= BREAK_AUDIT_LEVEL:
+    if caller.supports(BREAK_AUDIT_LEVEL):
         revoke.holder = key
     group = (await caller.table("break_lock", timeout)).group_of(key)
     try:

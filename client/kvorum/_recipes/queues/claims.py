@@ -114,7 +114,7 @@ class Claims:
             return None
         # A consumer that registers from now on is behind this one, so the claim ignores it.
         lease = client.leases.new_id()
-        may_chain = client.caller.dispatcher.directory.level >= CLAIM_CHAIN_LEVEL
+        may_chain = client.caller.supports(CLAIM_CHAIN_LEVEL)
         candidates = jobs[:CANDIDATES] if may_chain else jobs[:1]
         undo = partial(self._withdraw, candidates, lease)
 

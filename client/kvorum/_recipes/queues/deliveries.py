@@ -216,11 +216,7 @@ async def check_level(
     `features` and `request` name the options and the call in error messages.
     """
     await client.caller.table(request, timeout)
-    if (level := client.caller.dispatcher.directory.level) < RETRYING_QUEUES_LEVEL:
-        raise InvalidRequest(
-            f"{features} need feature level {RETRYING_QUEUES_LEVEL}, the cluster is at {level}; "
-            f"run 'kvorum cluster level {RETRYING_QUEUES_LEVEL}'"
-        )
+    client.caller.require(RETRYING_QUEUES_LEVEL, f"using {features}")
 
 
 def _is_cancellation(error: BaseException) -> bool:

@@ -103,7 +103,7 @@ class Inspection:
 
     async def _clock(self) -> TimeResult | None:
         """Return the current time and the start of the history, or None if nodes keep no times."""
-        if self.client.caller.dispatcher.directory.level < TIMELINE_LEVEL:
+        if not self.client.caller.supports(TIMELINE_LEVEL):
             return None
         # A time before the history returns the history's bounds.
         (clock,) = await self._query([Query(time=TimeQuery(key=self.keys.job, time_us=1))], TIME)

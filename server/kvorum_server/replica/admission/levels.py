@@ -7,6 +7,7 @@ from kvorum_proto.levels import (
     REQUEST_IDS_LEVEL,
     RETRYING_QUEUES_LEVEL,
     WRITE_OPTIONS_LEVEL,
+    level_rejection,
 )
 from kvorum_proto.wire.txns import has_shared_appends, has_write_options
 
@@ -14,25 +15,21 @@ from kvorum_proto.wire.txns import has_shared_appends, has_write_options
 def check_level(submission: Submission, level: int) -> Error | None:
     """Return an error if `submission` needs a feature level above `level`."""
     if level < REQUEST_IDS_LEVEL and not submission.session and submission.HasField("request"):
-        return _needs_level("request ids", REQUEST_IDS_LEVEL, level)
+        return _needs_level("a request id", REQUEST_IDS_LEVEL, level)
     if level < EXPIRING_KEYS_LEVEL and submission.remove_user.keep_leases:
-        return _needs_level("the kept keys of a removed user", EXPIRING_KEYS_LEVEL, level)
+        return _needs_level("keeping the keys of a removed user", EXPIRING_KEYS_LEVEL, level)
     if level < FENCED_COMMANDS_LEVEL and submission.HasField("within"):
-        return _needs_level("fenced commands", FENCED_COMMANDS_LEVEL, level)
+        return _needs_level("a fenced command", FENCED_COMMANDS_LEVEL, level)
     # None of the checks below requires a higher level than this one.
     if level >= RETRYING_QUEUES_LEVEL:
         return None
     part = submission.prepare.part if submission.HasField("prepare") else submission.decide.part
     if level < WRITE_OPTIONS_LEVEL and has_write_options(part):
-        return _needs_level("TTLs, leases and jobs in transactions", WRITE_OPTIONS_LEVEL, level)
+        return _needs_level("a TTL, lease or job in a transaction", WRITE_OPTIONS_LEVEL, level)
     if has_shared_appends(part):
-        return _needs_level("shared appends", RETRYING_QUEUES_LEVEL, level)
+        return _needs_level("a shared append", RETRYING_QUEUES_LEVEL, level)
     return None
 
 
-def _needs_level(features: str, needed: int, level: int) -> Error:
-    return Error(
-        code=UNAVAILABLE,
-        message=f"{features} need feature level {needed}, the cluster is at {level}; "
-        f"run 'kvorum cluster level {needed}'",
-    )
+def _needs_level(action: str, needed: int, level: int) -> Error:
+    return Error(code=UNAVAILABLE, message=level_rejection(action, needed, level))
