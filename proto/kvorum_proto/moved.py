@@ -21,7 +21,7 @@ NEW_PATHS = {
 
 
 class MovedModules:
-    """A finder and loader for ``sys.meta_path``, which makes an old path an alias of the new one."""
+    """A finder and loader for ``sys.meta_path``. An old path becomes an alias of the new one."""
 
     def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, self) if name in NEW_PATHS else None  # type: ignore[arg-type]

@@ -40,7 +40,7 @@ RLIMIT_LOCKS = 10
 
 def now() -> float:
     """Return monotonic seconds that, where possible, include the time of a system suspend."""
-    # Use the same clock as kvorum_proto.runtime.clock, which is not imported so that startup stays fast.
+    # The clock of kvorum_proto.runtime.clock, which is not imported so that startup stays fast.
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 

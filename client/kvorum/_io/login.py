@@ -8,7 +8,8 @@ waits briefly for the token from A, and then also logs in at B. A dead or stalle
 does not block the connections to other nodes.
 
 A client can have a user name but no token, for example if it authenticates with a TLS certificate.
-Such a client sends its encoded user name in place of the token (see `kvorum_proto.credentials.user_claim`).
+Such a client sends its encoded user name in place of the token (see
+`kvorum_proto.credentials.user_claim`).
 """
 
 import asyncio

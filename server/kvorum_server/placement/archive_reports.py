@@ -32,7 +32,7 @@ class ArchiveReports:
     def problem(self, command: RecordArchive, level: int) -> str | None:
         """Return why `command` must be rejected, or None."""
         if level < ARCHIVE_LEVEL:
-            return (
+            return (  # a replicated result can have this text
                 f"continuous backup requires feature level {ARCHIVE_LEVEL}, but this cluster has "
                 f"{level}; upgrade all nodes, then run 'kvorum cluster level {ARCHIVE_LEVEL}'"
             )

@@ -60,8 +60,8 @@ class TxnExecution:
         "_budget",
         "_compared",
         "_compared_weight",
-        "_has_unnamed_keys",
         "_features",
+        "_has_unnamed_keys",
         "_operations",
         "_versions",
     )
