@@ -70,10 +70,10 @@ tests:
             exp_annotations:
               summary: No node of kvorum responds
               description: >-
-                A group (a partition or the catalog) accepts no writes if most of its nodes are down
-                or disconnected. 'kvorum status' shows which ones. Restart or reconnect
-                them. Only if they are permanently lost, recover from a survivor or restore a
-                backup.
+                A group (a partition or the catalog) has no leader, or no node responds. A group
+                accepts no writes if most of its nodes are down or disconnected. 'kvorum status'
+                shows which ones. Restart or reconnect them. Only if they are permanently lost,
+                recover from a survivor or restore a backup.
               manual: docs/operate/troubleshooting.md#no-leader
     promql_expr_test:
       - expr: *for_three_hours
@@ -358,8 +358,10 @@ tests:
             exp_annotations:
               summary: A certificate of n1 (node) may have expired
               description: >-
-                Renew it now. After it expires, clients and peers cannot connect to the node, and
-                writes stop unless the other nodes form a quorum.
+                A certificate expires within three days or, if it is valid for less than eight days,
+                within a tenth of its lifetime. Renew the certificate now. After it expires, clients
+                and peers cannot connect to the node, and writes stop unless the other nodes form a
+                quorum.
               manual: docs/operate/security.md#certificate-renewal
     promql_expr_test:
       - expr: *for_three_hours

@@ -1,6 +1,7 @@
 # Alerts for kvorum, and the recording rules that the alerts and the Grafana dashboard use. Scrape
 # each cluster as a separate job whose name starts with kvorum. The `manual` annotation names the
-# relevant section of the documentation.
+# relevant section of the documentation. The first sentence of a description states the condition;
+# `make fix` copies it to docs/operate/monitoring.md.
 #
 # An alert about partitions fires once per cluster, because one failure usually affects many of them.
 # Each alert needs a test in kvorum.rules.test.yml and series in kvorum.rules.healthy.test.yml.
@@ -82,9 +83,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down"
           description: >-
-            The process has exited, or its machine or network is down. The cluster stays available
-            while the other nodes form a quorum. Restart the node, or replace it if its machine is
-            lost.
+            The node does not respond. The process has exited, or its machine or network is down.
+            The cluster stays available while the other nodes form a quorum. Restart the node, or
+            replace it if its machine is lost.
           manual: docs/operate/cluster.md#replace-a-failed-node
       - alert: KvorumNodeNotReady
         expr: kvorum_check{check!~"disk|sync"} == 0
@@ -93,8 +94,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready: check '{{ $labels.check }}' fails"
           description: >-
-            The node is running but cannot serve requests, so clients use the other nodes. See
-            /readyz on {{ $labels.instance }} for the reason.
+            A health check other than 'disk' and 'sync' fails. The node is running but cannot serve
+            requests, so clients use the other nodes. See /readyz on {{ $labels.instance }} for the
+            reason.
           manual: docs/operate/monitoring.md#health-checks
       - alert: KvorumNoLeader
         # The second condition covers a Prometheus that has not seen the cluster running.
@@ -108,9 +110,10 @@ groups:
             {{ if $value }}Groups without a leader in {{ $labels.job }}: {{ $value }}{{ else }}No
             node of {{ $labels.job }} responds{{ end }}
           description: >-
-            A group (a partition or the catalog) accepts no writes if most of its nodes are down or
-            disconnected. 'kvorum status' shows which ones. Restart or reconnect them. Only
-            if they are permanently lost, recover from a survivor or restore a backup.
+            A group (a partition or the catalog) has no leader, or no node responds. A group accepts
+            no writes if most of its nodes are down or disconnected. 'kvorum status' shows which
+            ones. Restart or reconnect them. Only if they are permanently lost, recover from a
+            survivor or restore a backup.
           manual: docs/operate/troubleshooting.md#no-leader
       - alert: KvorumNoSpareNode
         expr: count by (job) (max_over_time(job_group:kvorum_group_spare_voters:min[5m]) < 1)
@@ -119,8 +122,8 @@ groups:
         annotations:
           summary: "One more failure stops writes to {{ $value }} of the groups of {{ $labels.job }}"
           description: >-
-            Only as many voters are connected as a quorum requires. Restart or replace the missing
-            node. This alert always fires in a cluster of one or two nodes.
+            For five minutes, one more failure would have stopped the writes to a group. Restart or
+            replace the missing node. This alert always fires in a cluster of one or two nodes.
           manual: docs/operate/cluster.md#cluster-size
       - alert: KvorumPeersCutOff
         expr: >-
@@ -131,8 +134,8 @@ groups:
         annotations:
           summary: "Some nodes of {{ $labels.job }} cannot reach {{ $labels.peer }}"
           description: >-
-            Other nodes can reach it, so a network fault or a firewall is blocking some connections.
-            Leaders may change, and another failure may break the quorum.
+            Only some nodes are connected to a peer. A network fault or a firewall is blocking the
+            other connections. Leaders may change, and another failure may break the quorum.
           manual: docs/operate/troubleshooting.md#a-node-is-unreachable
       - alert: KvorumLeaderKeepsChanging
         # A restart causes two elections: the node transfers its leadership and later regains it. At
@@ -147,8 +150,9 @@ groups:
         annotations:
           summary: "A partition of {{ $labels.job }} had {{ $value }} unplanned elections in an hour"
           description: >-
-            Writes pause during each election. Common causes are slow disks, stalled nodes and
-            packet loss. Check the sync duration, event loop lag and round-trip time.
+            A group had more than four elections in an hour that restarts do not explain. Writes
+            pause during each election. Common causes are slow disks, stalled nodes and packet loss.
+            Check the sync duration, event loop lag and round-trip time.
           manual: docs/operate/troubleshooting.md#frequent-leader-changes
 
       - alert: KvorumCertificateExpires
@@ -169,9 +173,10 @@ groups:
             {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}may have
             expired{{ end }}
           description: >-
-            After it expires, clients and peers cannot connect to the node. Install a new
-            certificate; no restart is needed. All nodes and clients must trust a new CA before you
-            use it.
+            A certificate expires within 30 days or, if it is valid for less than eight days, within
+            a quarter of its lifetime. After the certificate expires, clients and peers cannot
+            connect to the node. Install a new certificate; no restart is needed. All nodes and
+            clients must trust a new CA before you use it.
           manual: docs/operate/security.md#certificate-renewal
       - alert: KvorumCertificateExpiresNow
         expr: |
@@ -188,8 +193,9 @@ groups:
             {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}may have
             expired{{ end }}
           description: >-
-            Renew it now. After it expires, clients and peers cannot connect to the node, and writes
-            stop unless the other nodes form a quorum.
+            A certificate expires within three days or, if it is valid for less than eight days,
+            within a tenth of its lifetime. Renew the certificate now. After it expires, clients and
+            peers cannot connect to the node, and writes stop unless the other nodes form a quorum.
           manual: docs/operate/security.md#certificate-renewal
 
   - name: kvorum.disk
@@ -211,8 +217,8 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} hangs"
           description: >-
-            A sync of the log has taken five seconds or more, so the node cannot vote or store
-            writes. Repair the disk or replace the node before you stop another one.
+            A sync of the log has taken five seconds or more. The node cannot vote or store writes.
+            Repair the disk or replace the node before you stop another one.
           manual: docs/operate/troubleshooting.md#a-disk-is-slow-or-hangs
       - alert: KvorumDiskFilling
         # Extrapolates only a sustained loss of free space. A loss over several hours is projected one
@@ -230,7 +236,8 @@ groups:
         annotations:
           summary: "A disk of {{ $labels.instance }} is nearly full, or will be within a day"
           description: >-
-            Writes are rejected once the disk of the log or of the state is full; see
+            Less than 1 GiB is free, or a sustained loss of free space would fill the disk within a
+            day. Writes are rejected once the disk of the log or of the state is full; see
             kvorum_directory_free_bytes. Compact a long history, or enlarge the disk.
           manual: docs/operate/sizing.md#disk
       - alert: KvorumQuotaExceeded
@@ -240,9 +247,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has exceeded its storage quota"
           description: >-
-            The partitions that this node leads reject writes that add data. Raise
-            storage_quota_bytes, or delete keys and run 'kvorum compact --keep 1 --reclaim'.
-            Compaction discards the history, so if you need 'kvorum revert', raise the quota.
+            The node has exceeded its storage quota. The partitions that this node leads reject
+            writes that add data. Raise storage_quota_bytes, or delete keys and run 'kvorum compact
+            --keep 1 --reclaim'. Compaction discards the history, so if you need 'kvorum revert',
+            raise the quota.
           manual: docs/operate/disk-space.md#storage-quota
       - alert: KvorumQuotaFilling
         expr: kvorum_storage_used_bytes / (kvorum_storage_quota_bytes > 0) > 0.8
@@ -251,8 +259,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota"
           description: >-
-            Writes that add data are rejected at 100%. Delete keys, shorten the history, or raise
-            storage_quota_bytes.
+            The node uses more than 80% of its storage quota. Writes that add data are rejected at
+            100%. Delete keys, shorten the history, or raise storage_quota_bytes.
           manual: docs/operate/disk-space.md#storage-quota
       - alert: KvorumLimitNearlyReached
         # Without the instance, so that a leader change does not restart the alert.
@@ -262,8 +270,8 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the limit {{ $labels.limit }} is in use"
           description: >-
-            Requests that need more are rejected at 100%. 'kvorum doctor' names the partition or
-            node, and how to raise the limit.
+            A partition or node uses at least 80% of a limit. Requests that need more are rejected
+            at 100%. 'kvorum doctor' names the partition or node, and how to raise the limit.
           manual: docs/operate/configuration.md#cluster-limits
       - alert: KvorumSlowSyncs
         expr: job_instance:kvorum_log_sync_duration_seconds:p99_5m > 0.1
@@ -272,8 +280,8 @@ groups:
         annotations:
           summary: "The 99th percentile of log syncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
-            The disk is slow or shared. Every write waits for a sync, and syncs near the election
-            timeout cause leader changes.
+            The 99th percentile of log syncs is above 100 ms. The disk is slow or shared. Every
+            write waits for a sync, and syncs near the election timeout cause leader changes.
           manual: docs/operate/monitoring.md#latency
 
   - name: kvorum.backups
@@ -288,9 +296,10 @@ groups:
         annotations:
           summary: "The continuous backup of {{ $labels.job }}{{ with $labels.archive }} to {{ . }}{{ end }} is {{ $value | humanizeDuration }} behind"
           description: >-
-            A restore would lose the writes of that period. Check that 'kvorum backup follow' is
-            running, and read its log. If you no longer use it, run
-            'kvorum backup unfollow{{ with $labels.archive }} {{ . }}{{ end }}'.
+            The archive lags by more than three times its interval plus a minute. A restore would
+            lose the writes of that period. Check that 'kvorum backup follow' is running, and read
+            its log. If you no longer use it, run 'kvorum backup unfollow{{ with $labels.archive }}
+            {{ . }}{{ end }}'.
           manual: docs/operate/monitoring.md#archive-lag
       - alert: KvorumArchiveDamaged
         expr: max by (job, archive) (kvorum_archive_damaged) == 1
@@ -299,8 +308,9 @@ groups:
         annotations:
           summary: "The archive {{ $labels.archive }} of {{ $labels.job }} is damaged"
           description: >-
-            Some times cannot be restored. 'kvorum doctor' names the missing or corrupt object, and
-            'kvorum backup inspect' lists the times that remain. Check the storage.
+            The archive has a missing or corrupt object. Some times cannot be restored. 'kvorum
+            doctor' names the object, and 'kvorum backup inspect' lists the times that remain. Check
+            the storage.
           manual: docs/operate/monitoring.md#archive-damage-and-gaps
       - alert: KvorumArchiveGap
         # Ends after a day, because a gap cannot be filled.
@@ -310,8 +320,9 @@ groups:
         annotations:
           summary: "The archive {{ $labels.archive }} of {{ $labels.job }} has a new gap"
           description: >-
-            The times in the gap cannot be restored. 'kvorum doctor' shows them, and the log of
-            'kvorum backup follow' names the cause.
+            The archive has a gap that ended less than a day ago. The times in the gap cannot be
+            restored. 'kvorum doctor' shows them, and the log of 'kvorum backup follow' names the
+            cause.
           manual: docs/operate/monitoring.md#archive-damage-and-gaps
       - alert: KvorumBackupTooOld
         # For nightly backups: one was missed, and its retries have failed too.
@@ -321,8 +332,9 @@ groups:
         annotations:
           summary: "The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
           description: >-
-            A restore would lose all writes since then. Check the backup job, for example with
-            'journalctl -u kvorum-backup', and run 'kvorum backup save FILE'.
+            The last backup of a partition is more than 36 hours old. A restore would lose all
+            writes since then. Check the backup job, for example with 'journalctl -u kvorum-backup',
+            and run 'kvorum backup save FILE'.
           manual: docs/operate/monitoring.md#backups
       - alert: KvorumNoBackup
         # The delay gives a new or restored cluster time for its first nightly backup.
@@ -332,8 +344,9 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has never had a complete backup"
           description: >-
-            Replication does not protect against deleted keys or the loss of all nodes. Run
-            'kvorum backup follow ARCHIVE', or silence this alert if the data is disposable.
+            The cluster has never had a complete backup. Replication does not protect against
+            deleted keys or the loss of all nodes. Run 'kvorum backup follow ARCHIVE', or silence
+            this alert if the data is disposable.
           manual: docs/operate/deploy.md#continuous-backup
 
   - name: kvorum.replication
@@ -347,8 +360,9 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} of {{ $labels.job }} lags by at least {{ $value }} entries"
           description: >-
-            The replica's disk, CPU or network cannot keep up with the writes. It does not
-            contribute to the quorum, and its stale reads return old data.
+            A connected replica has lagged by more than 1,000 entries for five minutes. The
+            replica's disk, CPU or network cannot keep up with the writes. It does not contribute to
+            the quorum, and its stale reads return old data.
           manual: docs/operate/troubleshooting.md#a-replica-falls-behind
       - alert: KvorumReplicasDiffer
         # A new leader reports 0 until its first comparison, which is due within ten minutes.
@@ -357,9 +371,9 @@ groups:
         annotations:
           summary: "Replicas hold different data in {{ $value }} of the groups of {{ $labels.job }}"
           description: >-
-            The cause is disk corruption or a bug. A replica that differs from a quorum is rebuilt
-            automatically. If no quorum agrees, you must intervene. 'kvorum verify' shows which
-            replicas differ.
+            A comparison in the last 15 minutes found replicas with different data. The cause is
+            disk corruption or a bug. A replica that differs from a quorum is rebuilt automatically.
+            If no quorum agrees, you must intervene. 'kvorum verify' shows which replicas differ.
           manual: docs/operate/repair.md#comparing-replicas
       - alert: KvorumSnapshotsAgainAndAgain
         expr: >-
@@ -369,8 +383,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} installs snapshots repeatedly"
           description: >-
-            The node is often offline, is too slow to follow the log, or loses files. Each snapshot
-            also puts load on the leader's disk and network.
+            The node installed more than three snapshots per group in six hours. The node is often
+            offline, is too slow to follow the log, or loses files. Each snapshot also puts load on
+            the leader's disk and network.
           manual: docs/operate/troubleshooting.md#a-replica-falls-behind
       - alert: KvorumTransactionsInDoubt
         # Twice the default of transaction_ms_max, after which a transaction is aborted.
@@ -380,8 +395,9 @@ groups:
         annotations:
           summary: "A transaction in {{ $labels.job }} has been in doubt for {{ $value | humanizeDuration }}"
           description: >-
-            Its locks block other requests for the same keys. The partition that decides it has no
-            leader or is unreachable. 'kvorum transactions list' shows such transactions.
+            A transaction has been in doubt for more than two minutes. Its locks block other
+            requests for the same keys. The partition that decides it has no leader or is
+            unreachable. 'kvorum transactions list' shows such transactions.
           manual: docs/operate/monitoring.md#state-and-disk
 
   - name: kvorum.load
@@ -393,8 +409,9 @@ groups:
         annotations:
           summary: "Keys in {{ $labels.job }} expire {{ $value | humanizeDuration }} late"
           description: >-
-            Scans and watches still show these keys, and writers of new keys with a TTL are slowed
-            down. Spread the deadlines, or write fewer such keys.
+            Expired keys are deleted more than 30 seconds late. Scans and watches still show these
+            keys, and writers of new keys with a TTL are slowed down. Spread the deadlines, or write
+            fewer such keys.
           manual: docs/operate/troubleshooting.md#expiry-lags
       - alert: KvorumStandsStill
         expr: quantile_over_time(0.5, kvorum_loop_lag_seconds[5m]) > 0.25
@@ -403,8 +420,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} stalls for {{ $value | humanizeDuration }} at a time"
           description: >-
-            The node lacks CPU, is swapping, or runs on a paused machine. It handles no requests
-            during a stall, and its peers may treat it as failed.
+            Most scrapes show an event loop delay above 250 ms. The node lacks CPU, is swapping, or
+            runs on a paused machine. It handles no requests during a stall, and its peers may treat
+            it as failed.
           manual: docs/operate/monitoring.md#latency
       - alert: KvorumBusy
         expr: sum by (job, instance) (rate(kvorum_refusals_total{code="busy"}[5m])) > 1
@@ -413,8 +431,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects {{ $value | humanize }} requests per second"
           description: >-
-            The node is overloaded, so clients wait and retry. Spread the load over more partitions,
-            or give the nodes faster CPUs and disks.
+            The node rejects more than one request per second as 'busy'. It is overloaded, so
+            clients wait and retry. Spread the load over more partitions, or give the nodes faster
+            CPUs and disks.
           manual: docs/operate/troubleshooting.md#requests-are-rejected
       - alert: KvorumConnectionsRejected
         # A single burst, such as a port scan, leaves the window before the alert fires.
@@ -424,7 +443,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects connections at the limit '{{ $labels.limit }}'"
           description: >-
-            Clients cannot connect to the node, or are disconnected. The node logs 'connections
+            The node keeps rejecting or closing connections at a limit. The node logs 'connections
             rejected' with the remedy for this limit.
           manual: docs/operate/security.md#connection-limits
 
@@ -439,8 +458,8 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} jobs are waiting in the queue {{ $labels.queue }}"
           description: >-
-            Jobs arrive faster than the workers complete them. Check that the workers are running,
-            or start more of them.
+            More than 1,000 jobs are waiting in the queue. Jobs arrive faster than the workers
+            complete them. Check that the workers are running, or start more of them.
           manual: docs/operate/monitoring.md#queues
       - alert: KvorumQueueJobTooOld
         expr: max by (job, queue) (last_over_time(kvorum_queue_oldest_job_age_seconds[2m])) > 900
@@ -449,8 +468,9 @@ groups:
         annotations:
           summary: "A job in the queue {{ $labels.queue }} is {{ $value | humanizeDuration }} old"
           description: >-
-            The queue has no workers or too few, or a job hangs. 'kvorum queue list NAME --state
-            running' shows the worker and the age of each running job.
+            The oldest job of the queue is more than 15 minutes old. The queue has no workers or too
+            few, or a job hangs. 'kvorum queue list NAME --state running' shows the worker and the
+            age of each running job.
           manual: docs/operate/monitoring.md#queues
       - alert: KvorumQueueJobsFailed
         expr: max by (job, queue) (last_over_time(kvorum_queue_jobs{state="failed"}[2m])) > 0
@@ -459,8 +479,8 @@ groups:
         annotations:
           summary: "Failed jobs in the queue {{ $labels.queue }}: {{ $value | humanize }}"
           description: >-
-            These jobs are not delivered again. 'kvorum queue list NAME --state failed' shows their
-            errors. Fix the cause, and then retry or remove the jobs.
+            The queue has failed jobs. These jobs are not delivered again. 'kvorum queue list NAME
+            --state failed' shows their errors. Fix the cause, and then retry or remove the jobs.
           manual: docs/operate/monitoring.md#queues
       # A Prometheus user may be meant to read only some queues, but not none.
       - alert: KvorumQueuesOmitted
@@ -472,7 +492,8 @@ groups:
         annotations:
           summary: "Queues without metrics: {{ $value | humanize }} ({{ $labels.reason }})"
           description: >-
-            The alerts for queues cannot fire for these queues. For 'permission', name the user of
-            Prometheus in the server option queue_metrics_users. For 'limit', instead let it read
-            only the important queues. For 'error', check the load of the node.
+            Scrapes lack some queues because of the limit or of errors, or all queues because of
+            permissions. The alerts for queues cannot fire for these queues. For 'permission', name
+            the user of Prometheus in the server option queue_metrics_users. For 'limit', instead
+            let it read only the important queues. For 'error', check the load of the node.
           manual: docs/operate/monitoring.md#queues

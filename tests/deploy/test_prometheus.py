@@ -109,14 +109,6 @@ def test_each_alert_has_a_description_and_a_valid_manual_link() -> None:
         assert heading in anchors(ROOT / page), f"{alert['alert']}: {annotations['manual']}"
 
 
-def test_manual_lists_each_alert_with_its_severity() -> None:
-    manual = (ROOT / "docs/operate/monitoring.md").read_text()
-    listed = re.findall(r"^\| `(Kvorum\w+)` (?:\((critical)\) )?\|", manual, re.MULTILINE)
-    assert {name: severity or "warning" for name, severity in listed} == {
-        rule["alert"]: rule["labels"]["severity"] for rule in rules() if "alert" in rule
-    }
-
-
 def test_promtool_accepts_rules_and_configuration() -> None:
     need("promtool")
     assert f"{len(rules())} rules found" in run("promtool", "check", "rules", RULES)

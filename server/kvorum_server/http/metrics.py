@@ -1,6 +1,7 @@
 """The Prometheus ``/metrics`` page, built from the node's instruments and status.
 
-``docs/operate/monitoring.md`` explains how to interpret each metric.
+``make fix`` copies the help texts to ``docs/operate/monitoring.md``, and formats quoted words
+as code.
 """
 
 import platform
@@ -107,7 +108,7 @@ class _Scrape(Collector):
 def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
     outcomes = CounterMetricFamily(
         "kvorum_requests",
-        "Client requests answered by this node, as leader or from its local replica.",
+        "Requests, by 'operation' and 'outcome' (ok or refused). Only the leader counts writes.",
         labels=("operation", "outcome"),
     )
     for (operation, outcome), count in instruments.outcomes.items():
@@ -115,12 +116,12 @@ def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
     yield outcomes
     yield _histogram(
         "kvorum_request_duration_seconds",
-        "Time from the arrival of a request to its response.",
+        "Time from the arrival of a request to its response, by 'operation'.",
         instruments.requests,
         "operation",
     )
     refusals = CounterMetricFamily(
-        "kvorum_refusals", "Rejected requests, by error code.", labels=("code",)
+        "kvorum_refusals", "Rejected requests, by error 'code'.", labels=("code",)
     )
     # Every code has a series from the start, or rate() would miss its first rejections.
     for name, code in ErrorCode.items():
@@ -129,7 +130,7 @@ def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
     yield refusals
     rejected = CounterMetricFamily(
         "kvorum_connections_rejected",
-        "Incoming connections that were rejected or closed, by the limit that was reached.",
+        "Incoming connections that were rejected or closed, by the 'limit' that was reached.",
         labels=("limit",),
     )
     for limit in Limit:
@@ -141,16 +142,28 @@ def _timing_metrics(instruments: Instruments, status: StatusResponse) -> Iterato
     for name, text, histogram in (
         (
             "turn",
-            "Duration of a turn (one batch of events), which blocks the event loop.",
+            "Time to process one batch of events, which blocks the event loop. Above 100 ms, the "
+            "node lacks CPU or requests are very large.",
             instruments.turns,
         ),
-        ("commit", "Time from append to commit, on the leader.", instruments.commits),
-        ("log_sync", "Duration of a write-ahead log sync.", instruments.syncs),
+        (
+            "commit",
+            "Time from append to commit, on the leader. If it is much longer than a sync, the "
+            "network or the followers are slow.",
+            instruments.commits,
+        ),
+        (
+            "log_sync",
+            "Time to sync the log, for which every write waits. A suitable disk needs less than "
+            "10 ms.",
+            instruments.syncs,
+        ),
     ):
         yield _histogram(f"kvorum_{name}_duration_seconds", text, {"": histogram})
     yield GaugeMetricFamily(
         "kvorum_loop_lag_seconds",
-        "Largest delay of the event loop in the last ten seconds.",
+        "Largest delay of the event loop in the last ten seconds. High values mean that the "
+        "node lacks CPU, swaps or was paused.",
         status.loop_lag_ms / 1000,
     )
 
@@ -158,12 +171,13 @@ def _timing_metrics(instruments: Instruments, status: StatusResponse) -> Iterato
 def _free_space(status: StatusResponse) -> Iterator[Metric]:
     yield _gauge(
         "kvorum_disk_free_bytes",
-        "Free space on the disk of the log or of the state, whichever has less.",
+        "Free space on the disk of the log or of the state, whichever has less. Below "
+        "disk_reserve_bytes, writes are rejected.",
         status.disk_free_bytes,
     )
     by_directory = GaugeMetricFamily(
         "kvorum_directory_free_bytes",
-        "Free space on the disk of each part of the data directory.",
+        "Free space, by 'directory' (log or state).",
         labels=("directory",),
     )
     by_directory.add_metric(("log",), status.log_free_bytes)
@@ -196,16 +210,25 @@ def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[M
         "python": platform.python_version(),
         "compiled": str(status.compiled).lower(),
     }
-    yield InfoMetricFamily("kvorum_node", "Name, version and cluster of this node.", about)
+    yield InfoMetricFamily(
+        "kvorum_node",
+        "Name, version and cluster of this node, and whether its build is 'compiled'.",
+        about,
+    )
     check_gauge = GaugeMetricFamily(
-        "kvorum_check", "Whether a /readyz check passes (1) or fails (0).", labels=("check",)
+        "kvorum_check", "Whether a 'check' of /readyz passes (1) or fails (0).", labels=("check",)
     )
     for check in checks:
         check_gauge.add_metric((check.name,), not check.failure)
     yield check_gauge
     yield from _certificates(status)
     yield _gauge("kvorum_feature_level", "Feature level of the cluster.", status.level)
-    yield _gauge("kvorum_log_bytes", "Size of the write-ahead log on disk.", status.log_bytes)
+    yield _gauge(
+        "kvorum_log_bytes",
+        "Size of the write-ahead log on disk. Unbounded growth means that checkpoints do not "
+        "complete.",
+        status.log_bytes,
+    )
     yield _gauge(
         "kvorum_state_bytes", "Size of the state on disk, including history.", status.state_bytes
     )
@@ -213,16 +236,25 @@ def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[M
     yield from _free_space(status)
     yield _gauge(
         "kvorum_write_pressure",
-        "Backlog of unflushed rows, from 0 to 1. Writes are rejected at 1.",
+        "Backlog of unflushed rows, from 0 to 1. At 1, the disk cannot keep up and writes "
+        "are rejected.",
         status.write_pressure,
     )
     yield _gauge(
-        "kvorum_requests_in_flight", "Client requests waiting for a response.", status.in_flight
+        "kvorum_requests_in_flight",
+        "Requests in progress. Near pending_commands_max, clients must back off.",
+        status.in_flight,
     )
-    yield _gauge("kvorum_client_streams", "Open client streams.", status.client_streams)
-    yield _gauge("kvorum_watches", "Active watches on this node.", status.watches)
+    yield _gauge(
+        "kvorum_client_streams",
+        "Open client streams, limited by client_connections_max.",
+        status.client_streams,
+    )
+    yield _gauge("kvorum_watches", "Active watches, limited by watches_max.", status.watches)
     queries = CounterMetricFamily(
-        "kvorum_dns_questions", "DNS queries received, by outcome.", labels=("outcome",)
+        "kvorum_dns_questions",
+        "DNS queries, by 'outcome': answered, limited (by the rate limit) or malformed.",
+        labels=("outcome",),
     )
     queries.add_metric(("answered",), status.dns_answered)
     queries.add_metric(("limited",), status.dns_limited)
@@ -233,26 +265,42 @@ def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[M
 def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
     for name, text, value in (
         ("leads", "Whether this node leads the group.", lambda group: group.role == "leader"),
-        ("has_leader", "Whether this node knows a leader.", lambda group: bool(group.leader)),
+        (
+            "has_leader",
+            "Whether this node knows a leader. If no replica does, the group accepts no writes.",
+            lambda group: bool(group.leader),
+        ),
         ("term", "Current term; it increases with each election.", lambda group: group.term),
         ("commit_index", "Highest log index known to be committed.", lambda group: group.commit),
-        ("applied_index", "Highest applied log index.", lambda group: group.applied),
+        (
+            "applied_index",
+            "Highest applied log index. If it is far behind the commit index, the node is "
+            "overloaded.",
+            lambda group: group.applied,
+        ),
         ("log_bytes", "Size of the untruncated log in memory.", lambda group: group.log_bytes),
         ("revision", "Current revision of the group.", lambda group: group.revision),
-        ("sessions", "Open client sessions.", lambda group: group.sessions),
+        (
+            "sessions",
+            "Open client sessions. Far more sessions than clients suggests that applications do "
+            "not close their clients.",
+            lambda group: group.sessions,
+        ),
         (
             "leases",
-            "Active leases, including those of keys with a TTL.",
+            "Active leases and keys with a TTL.",
             lambda group: group.leases,
         ),
         (
             "transactions",
-            "In-doubt transactions, which hold locks.",
+            "Transactions in doubt, which have locked keys and are not finished. A busy cluster "
+            "always has some.",
             lambda group: group.transactions,
         ),
         (
             "oldest_transaction_age_seconds",
-            "Age of the oldest in-doubt transaction; 0 if there is none.",
+            "Age of the oldest transaction in doubt. Above transaction_ms_max, the partition "
+            "that decides it has no leader or is unreachable.",
             lambda group: group.oldest_transaction_ms / 1000,
         ),
         (
@@ -262,7 +310,7 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
         ),
         (
             "states_differ",
-            "Whether a state comparison found a mismatch.",
+            "Whether a comparison found that replicas differ.",
             lambda group: group.differs,
         ),
     ):
@@ -293,12 +341,12 @@ def _history_metrics(status: StatusResponse) -> Iterator[Metric]:
         ("history_bytes", "Uncompressed size of the history.", lambda group: group.history_bytes),
         (
             "undo_budget_bytes",
-            "Share of the node's undo budget.",
+            "The partition's share of the node's undo budget.",
             lambda group: group.undo_budget_bytes,
         ),
         (
             "undo_age_seconds",
-            "Configured age of the history for undo.",
+            "The option undo_age_ms; 0 if undo is disabled.",
             lambda group: group.undo_age_seconds,
         ),
         (
@@ -319,7 +367,7 @@ def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:
     gauges: tuple[tuple[str, str, Callable[[ArchiveStatus], float]], ...] = (
         (
             "lag_seconds",
-            "Age of the newest state in the continuous backup.",
+            "Age of the newest state in the continuous backup, by 'archive'.",
             lambda archive: archive.lag_seconds,
         ),
         (
@@ -347,10 +395,14 @@ def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:
 
 def _queue_metrics(survey: Survey) -> Iterator[Metric]:
     jobs = GaugeMetricFamily(
-        "kvorum_queue_jobs", "Jobs of a queue, by state.", labels=("queue", "state")
+        "kvorum_queue_jobs",
+        "Jobs, by 'queue' and 'state': waiting, running, delayed or failed.",
+        labels=("queue", "state"),
     )
     consumers = GaugeMetricFamily(
-        "kvorum_queue_consumers", "Consumers that are waiting for a job.", labels=("queue",)
+        "kvorum_queue_consumers",
+        "Consumers that are waiting for a job; 0 if all workers are busy or none is running.",
+        labels=("queue",),
     )
     ages = GaugeMetricFamily(
         "kvorum_queue_oldest_job_age_seconds",
@@ -366,7 +418,7 @@ def _queue_metrics(survey: Survey) -> Iterator[Metric]:
         ages.add_metric((name,), queue.age or 0)
     omitted = GaugeMetricFamily(
         "kvorum_queues_omitted",
-        "Queues in the partitions that this node leads that the scrape lacks, by reason.",
+        "Queues that this scrape lacks, by 'reason': permission, limit or error.",
         labels=("reason",),
     )
     for reason in OMISSION_REASONS:
@@ -376,11 +428,13 @@ def _queue_metrics(survey: Survey) -> Iterator[Metric]:
 
 def _limit_metrics(status: StatusResponse) -> Iterator[Metric]:
     capacity = GaugeMetricFamily(
-        "kvorum_limit_capacity", "Value of a limit on a shared capacity.", labels=("limit",)
+        "kvorum_limit_capacity",
+        "Maximum of each 'limit' on a shared resource, such as leases or watches.",
+        labels=("limit",),
     )
     used = GaugeMetricFamily(
         "kvorum_limit_used",
-        "Use of the limit on this node, or in the fullest partition that it leads.",
+        "Use of each 'limit' on this node, or in the fullest partition that it leads.",
         labels=("limit",),
     )
     for limit in status.limits:
@@ -408,7 +462,8 @@ def _peer_metrics(status: StatusResponse) -> Iterator[Metric]:
     names = {member.identity: member.name for member in status.members if not member.leaving}
     lag = GaugeMetricFamily(
         "kvorum_replication_lag_entries",
-        "On the leader: number of entries that a replica has not yet written to disk.",
+        "On the leader: entries that a 'peer' has not yet written to disk. If it only grows, "
+        "the peer is down or too slow.",
         labels=("group", "peer"),
     )
     for group in status.groups:
@@ -420,10 +475,12 @@ def _peer_metrics(status: StatusResponse) -> Iterator[Metric]:
                     lag.add_metric((str(group.group), peer), max(0, missing))
     yield lag
     connected = GaugeMetricFamily(
-        "kvorum_peer_connected", "Whether this node is connected to a member.", labels=("peer",)
+        "kvorum_peer_connected", "Whether this node is connected to a 'peer'.", labels=("peer",)
     )
     round_trip = GaugeMetricFamily(
-        "kvorum_peer_round_trip_seconds", "Network round-trip time to a peer.", labels=("peer",)
+        "kvorum_peer_round_trip_seconds",
+        "Network round-trip time to a 'peer'. Not available on macOS.",
+        labels=("peer",),
     )
     for member in status.members:
         # A member that has not joined yet has the identity 0.
@@ -437,11 +494,15 @@ def _peer_metrics(status: StatusResponse) -> Iterator[Metric]:
 
 def _consensus_metrics(instruments: Instruments) -> Iterator[Metric]:
     yield CounterMetricFamily(
-        "kvorum_campaigns", "Elections in which this node was a candidate.", instruments.campaigns
+        "kvorum_campaigns",
+        "Elections in which this node was a candidate. If it grows on only one node, that "
+        "node does not receive the leader's messages.",
+        instruments.campaigns,
     )
     yield CounterMetricFamily(
         "kvorum_leader_changes",
-        "Leader changes observed by this node.",
+        "Leader changes in this node's groups. More than one per group and hour is too many, "
+        "except during restarts.",
         instruments.leader_changes.total(),
     )
     yield CounterMetricFamily(
@@ -454,7 +515,7 @@ def _consensus_metrics(instruments: Instruments) -> Iterator[Metric]:
 def _certificates(status: StatusResponse) -> Iterator[Metric]:
     expiry = GaugeMetricFamily(
         "kvorum_certificate_expiry_timestamp_seconds",
-        "Unix time at which the node's TLS certificate or its CA expires.",
+        "Unix time at which a TLS 'certificate' (node or ca) expires.",
         labels=("certificate",),
     )
     lifetime = GaugeMetricFamily(

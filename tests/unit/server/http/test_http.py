@@ -13,9 +13,6 @@ from aiohttp import web
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from kvorum import AsyncClient
-from kvorum_proto.cluster_pb2 import StatusResponse
-from kvorum_server.http.instruments import Instruments
-from kvorum_server.http.metrics import Metrics
 from kvorum_server.http.server import CONNECTIONS_MAX
 from kvorum_server.node.node import Node
 from kvorum_server.storage.errors import StorageError
@@ -165,21 +162,3 @@ async def test_one_node_of_three_is_not_ready_and_reports_reason(tmp_path: Path)
     finally:
         node.begin_stop()
         assert await task == 0
-
-
-def metric_names() -> list[str]:
-    """Return the names of all kvorum metrics."""
-    status = StatusResponse()
-    metrics = Metrics(Instruments(), lambda: status, lambda: ())
-    return [
-        metric.name + "_total" * (metric.type == "counter") + "_info" * (metric.type == "info")
-        for metric in metrics.collect()
-    ]
-
-
-def test_every_metric_is_documented() -> None:
-    manual = Path(__file__).resolve().parents[4] / "docs/operate/monitoring.md"
-    text = manual.read_text(encoding="utf-8")
-    names = metric_names()
-    assert len(names) > 30
-    assert [name for name in names if f"`{name}`" not in text] == []
