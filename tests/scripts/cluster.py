@@ -1,8 +1,8 @@
 """A manually stepped cluster of consensus cores, with simulated disks and network.
 
 A message stays in ``network`` until it is delivered or dropped, and a write stays in a node's
-``writes`` until it is synced or lost in a crash. The golden scripts and the randomized contract
-tests both use this cluster. Each step checks these invariants, for both Raft and Multi-Paxos:
+``writes`` until it is synced or lost in a crash. The golden scripts use this cluster. Each step
+checks these invariants, for both Raft and Multi-Paxos:
 
 * Each term has at most one leader.
 * Each committed index has only one payload.
@@ -12,7 +12,6 @@ tests both use this cluster. Each step checks these invariants, for both Raft an
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
 
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
@@ -21,76 +20,22 @@ from kvorum_server.types import (
     Configuration,
     ConsensusMessage,
     Entry,
-    HardState,
     PreVoteRequest,
     ReplicaId,
     SnapshotMeta,
     VoteRequest,
     VoteResponse,
 )
+from tests.kit.core_disk import Disk, Write
 
 Sent = tuple[ReplicaId, ReplicaId, ConsensusMessage]
-
-
-@dataclass(slots=True)
-class Write:
-    """The disk write for one batch of consensus output, and the messages that wait for it."""
-
-    ready: Ready
-    term: int
-    installed: SnapshotMeta | None
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether this write contains no entries, hard state or snapshot."""
-        return not (self.ready.entries or self.ready.hard_state or self.installed)
-
-
-@dataclass(slots=True)
-class Disk:
-    """The durable state of a replica."""
-
-    start: SnapshotMeta
-    hard_state: HardState = HardState()
-    entries: list[Entry] = field(default_factory=list)
-
-    def apply(self, write: Write) -> None:
-        """Make `write` durable."""
-        if write.installed is not None:
-            self.start, self.entries = write.installed, []
-        if write.ready.hard_state is not None:
-            assert write.ready.hard_state.term >= self.hard_state.term, "the term on disk decreased"
-            self.hard_state = write.ready.hard_state
-        if write.ready.entries:
-            first = write.ready.entries[0].index
-            assert first <= self.start.index + len(self.entries) + 1, "the log on disk has a gap"
-            self.entries[first - self.start.index - 1 :] = write.ready.entries
-
-    def cut(self, start: SnapshotMeta) -> None:
-        """Discard the entries covered by the checkpoint `start`."""
-        self.entries = [entry for entry in self.entries if entry.index > start.index]
-        self.start = start
-
-    def holds(self, entry: Entry) -> bool:
-        """Return whether a committed entry is durable here, in the log or the checkpoint."""
-        if entry.index <= self.start.index:
-            return True
-        position = entry.index - self.start.index - 1
-        return position < len(self.entries) and self.entries[position] == entry
-
-    @property
-    def last(self) -> tuple[int, int]:
-        """Index and term of the last durable entry."""
-        if self.entries:
-            return self.entries[-1].index, self.entries[-1].term
-        return self.start.index, self.start.term
 
 
 class Node:
     """One replica with its disk. ``consensus`` is None while it is down."""
 
-    def __init__(self, replica: ReplicaId, disk: Disk) -> None:
-        self.replica = replica
+    def __init__(self, disk: Disk) -> None:
+        self.replica = disk.replica
         self.disk = disk
         self.boot = 0
         self.consensus: ConsensusCore | None = None
@@ -99,8 +44,6 @@ class Node:
         """Whether writes wait for an explicit sync."""
         self.installed: SnapshotMeta | None = None
         self.applied: list[Entry] = []
-        self.lost = False
-        """Whether the applied state is lost. This flag survives a restart."""
 
 
 class Cluster:
@@ -126,10 +69,10 @@ class Cluster:
         self._randomness = randomness
         self._report = report
 
-    def add(self, replica: ReplicaId, disk: Disk) -> None:
+    def add(self, disk: Disk) -> None:
         """Add a replica with the contents of `disk`, and start it."""
-        self.nodes[replica] = Node(replica, disk)
-        self.start(replica)
+        self.nodes[disk.replica] = Node(disk)
+        self.start(disk.replica)
 
     def running(self) -> list[Node]:
         """Return the running nodes in ascending order."""
@@ -162,7 +105,7 @@ class Cluster:
             log_start_stamp=start.stamp,
             entries=node.disk.entries,
             applied=start.index,
-            rebuilding=node.lost,
+            rebuilding=node.disk.state_lost,
         )
 
     def crash(self, replica: ReplicaId) -> None:
@@ -186,7 +129,7 @@ class Cluster:
                 self._transition(node, change.role, change.term, change.leader, change.reason)
             for target, message in ready.messages:
                 self.send(replica, target, message)
-            node.writes.append(Write(ready, node.consensus.term, node.installed))
+            node.writes.append(Write(node.consensus.term, ready, node.installed))
             node.installed = None
             self._deliver_committed(node, ready.committed)
             self.reads += ready.reads
@@ -223,11 +166,11 @@ class Cluster:
     def _deliver_committed(self, node: Node, entries: list[Entry]) -> None:
         assert node.consensus is not None
         for entry in entries:
-            assert entry.index <= node.disk.last[0], "delivered an entry that is not durable"
+            assert entry.index <= node.disk.last_index, "delivered an entry that is not durable"
             known = self.committed.setdefault(entry.index, entry)
             assert known == entry, f"two entries were committed at index {entry.index}"
             assert not node.applied or entry.index == node.applied[-1].index + 1
-            assert not node.lost, "an entry was applied to a lost state"
+            assert not node.disk.state_lost, "an entry was applied to a lost state"
             node.applied.append(entry)
             self._report("commit", f"n{node.replica} applies {entry.index}@{entry.term}")
             node.consensus.applied(entry.index)
@@ -291,7 +234,7 @@ class Cluster:
             return False
         receiver.installed = meta
         receiver.applied = [entry for entry in sender.applied if entry.index <= index]
-        receiver.lost = False
+        receiver.disk.state_lost = False
         self.drain(target)
         return True
 
@@ -304,7 +247,7 @@ class Cluster:
         if not self.consensus(target).rebuild(meta):
             return False
         receiver = self.nodes[target]
-        receiver.lost = False
+        receiver.disk.state_lost = False
         receiver.applied = [e for e in self.nodes[source].applied if e.index <= index]
         self.drain(target)
         return True

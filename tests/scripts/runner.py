@@ -23,7 +23,8 @@ from typing import Any
 
 from kvorum_server.config import Config
 from kvorum_server.types import Configuration, Entry, EntryKind, HardState, Member, ReplicaId
-from tests.scripts.cluster import Cluster, Disk, Sent, initial_log_start, span
+from tests.kit.core_disk import Disk
+from tests.scripts.cluster import Cluster, Sent, initial_log_start, span
 
 CONFIG = Config(heartbeat_ticks=2, election_ticks_min=10, election_ticks_max=20)
 
@@ -117,14 +118,14 @@ class Runner:
         """``cluster 1,2,3``: add members with empty logs; joint if ``outgoing=`` is given."""
         configuration = configuration_of(voters, outgoing, learners, write_quorum)
         for replica in configuration.replicas():
-            self._cluster.add(replica, Disk(initial_log_start(configuration)))
+            self._cluster.add(Disk(replica, initial_log_start(configuration)))
 
     def node(self, replica: str, members: str, log: str, term: str = "0", vote: str = "0") -> None:
         """``node 1 1,2,3 log=1,1,2 term=3 vote=0``: add a replica whose log has these terms."""
-        disk = Disk(initial_log_start(configuration_of(members)))
+        disk = Disk(int(replica), initial_log_start(configuration_of(members)))
         disk.entries = entries_of(log)
         disk.hard_state = HardState(int(term), int(vote), 0)
-        self._cluster.add(int(replica), disk)
+        self._cluster.add(disk)
 
     # --- Time and the network ---
 
@@ -245,7 +246,7 @@ class Runner:
 
     def join(self, replica: str) -> None:
         """Start a replica with an empty log and no configuration."""
-        self._cluster.add(int(replica), Disk(initial_log_start(configuration_of("-"))))
+        self._cluster.add(Disk(int(replica), initial_log_start(configuration_of("-"))))
 
     def read(self, replica: str, *tokens: str) -> None:
         """``read 1 7 8``: start linearizable reads with these tokens."""
@@ -281,7 +282,7 @@ class Runner:
 
     def lose_state(self, replica: str) -> None:
         """``lose-state 2``: discard replica 2's applied state, keeping its log and vote."""
-        self._cluster.nodes[int(replica)].lost = True
+        self._cluster.nodes[int(replica)].disk.state_lost = True
         self._cluster.consensus(int(replica)).lose_state()
 
     def rebuild(self, source: str, target: str) -> None:

@@ -40,7 +40,8 @@ from kvorum_server.types import (
     ReplicaRemoved,
     SnapshotMeta,
 )
-from tests.simulator.cores.machine import Machine, Write
+from tests.kit.core_disk import Write
+from tests.simulator.cores.machine import Machine
 
 
 @dataclass(frozen=True, slots=True)
