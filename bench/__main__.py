@@ -21,7 +21,9 @@
     python -m bench history        memory, lists and updates with a full undo budget, and without
     python -m bench archive        lag, CPU time and restore of a continuous backup
 
-docs/develop/benchmarks.md explains the results.
+``python -m bench NAME --help`` describes one benchmark, and docs/develop/benchmarks.md has results.
+The modules bench.instructions, bench.turns, bench.apply, bench.watches and bench.failover are
+separate programs.
 """
 
 import argparse
@@ -76,26 +78,41 @@ MEAN_LINES = {
     "revisions": revisions.mean_lines,
     "python": etcd_api.mean_lines,
 }
-BENCHMARKS = (
-    *ROWS,
-    "limits",
-    "idle",
-    "transactions",
-    "storage",
-    "large",
-    "bulk",
-    "expiring",
-    "window",
-    "history",
-    "archive",
-    "scaling",
-)
+BENCHMARKS = {
+    "etcd": etcd_api,
+    "client": library,
+    "recipes": recipes,
+    "queues": queues,
+    "options": library,
+    "revisions": revisions,
+    "python": etcd_api,
+    "availability": availability,
+    "bursts": bursts,
+    "limits": moving_window,
+    "idle": idle_workers,
+    "transactions": transactions,
+    "storage": storage,
+    "large": large,
+    "bulk": bulk,
+    "expiring": expiring,
+    "window": expiring,
+    "history": history,
+    "archive": archive,
+    "scaling": scaling,
+}
+"""The module whose docstring describes each benchmark."""
 
 
 def main(arguments: Sequence[str]) -> None:
     """Run a benchmark and print the results."""
     parser = _parser()
     options = parser.parse_args(arguments)
+    if options.help:
+        if options.benchmark:
+            parser.description = BENCHMARKS[options.benchmark].__doc__
+        parser.print_help()
+        parser.exit()
+    options.benchmark = options.benchmark or "etcd"
     if options.benchmark == "revisions" and options.baseline is None:
         parser.error("the revisions benchmark requires --baseline")
     if options.benchmark == "python" and not shutil.which(options.python):
@@ -213,14 +230,20 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m bench",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
+        add_help=False,
     )
     add = parser.add_argument
-    add("benchmark", nargs="?", choices=BENCHMARKS, default="etcd")
+    add("benchmark", nargs="?", choices=BENCHMARKS, metavar="NAME", help="default: etcd")
+    add("-h", "--help", action="store_true", help="list the benchmarks, or describe NAME")
     add("--json", type=Path, metavar="FILE", help="write all measurements to this file")
     add("--directory", type=Path, help="data directory (default: the temporary directory)")
     add("--seconds", type=float, default=3.0, help="duration of a round (default: 3)")
     add("--rounds", type=int, default=5, help="rounds per workload (default: 5)")
-    add("--rows", type=_comma_separated, help="words of row names, such as put-256,lock")
+    add(
+        "--rows",
+        type=_comma_separated,
+        help="the rows whose names have all words of one pattern, such as put-256,lock",
+    )
     add("--etcd", default="etcd", metavar="PROGRAM", help="the etcd server to compare with")
     add("--python", default="", metavar="PROGRAM", help="an interpreter with kvorum[server]")
     add(

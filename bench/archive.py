@@ -1,4 +1,8 @@
-"""Measure a continuous backup: its lag, its cost for the nodes, and a restore."""
+"""Measure a continuous backup: its lag, its cost for the nodes, and a restore.
+
+Three nodes receive 1,000 puts per second, with and without ``backup follow``. The restore reads a
+generated archive in a local directory, with --gib of 1 KiB values.
+"""
 
 import asyncio
 import os

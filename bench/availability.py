@@ -1,4 +1,16 @@
-"""Measure how three nodes with TLS and auth recover from a fault. Each round uses a new cluster."""
+"""Measure how three nodes with TLS and auth recover from a fault. Each round uses a new cluster.
+
+    kill-clients      The leader is killed, and 1,000 clients with a certificate send a put.
+    kill-locks        The same, with 200 password users that hold locks.
+    slow-disk         A leader's syncs take 2 seconds.
+    hung-disk         A leader's syncs do not return.
+    stuttering-disk   A leader's disk stalls for 0.9 seconds of every second.
+    stalling-disk     A leader's disk stalls for 2 seconds of every 12.
+    cut-link          The link between two leaders drops all packets. This row requires root.
+
+Service counts as normal after the last put that fails or takes over 250 ms. The kill rows then
+restart the node, and report the 12 seconds after it has rejoined as "restart".
+"""
 
 import asyncio
 import contextlib

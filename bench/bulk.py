@@ -1,5 +1,7 @@
 """Measure how a bulk load, and a node that has missed one, delay the lock holders of three nodes.
 
+Ten clients each hold a lock with the default TTL, while another process writes txns of 100 keys.
+
 Run as a program, this module is the bulk writer: ``python -m bench.bulk ENDPOINTS TXNS IN_FLIGHT``.
 """
 

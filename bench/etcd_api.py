@@ -3,6 +3,9 @@
 The Kubernetes rows use two new clusters, with one API server each. They create Secrets, which the
 API server caches, and list ConfigMaps, which it does not. Their server CPU time is that of the
 store, without the API server.
+
+``python`` runs the Go client's rows against nodes on this interpreter and on --python, which needs
+its own compiled ``kvorum[server]``.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""Measure three nodes whose one partition holds many keys with a TTL, which expire together."""
+"""Measure three nodes whose one partition holds --keys keys with a TTL, which expire together.
+
+``expiring`` measures memory, a restart of all nodes, and the time until all keys are deleted.
+``window`` measures how long a counter's window, a TTL and a lease of one second last meanwhile.
+"""
 
 import asyncio
 import contextlib

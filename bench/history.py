@@ -1,4 +1,8 @@
-"""Compare a node whose undo budget is full with one that has discarded the same writes."""
+"""Compare a node whose undo budget is full with one that has discarded the same writes.
+
+Both nodes hold 10,000 keys of 900 bytes, and --gib sets the budget. The benchmark measures their
+memory, their rates of lists and updates, and lists at old revisions.
+"""
 
 import asyncio
 import contextlib

@@ -2,7 +2,8 @@
 
 Three nodes run under valgrind's callgrind, and one client sends its requests one after another.
 Unlike CPU time, the counts hardly depend on other load, so they reveal a change of one percent.
-They omit the kernel's work.
+They omit the kernel's work. Followers apply smaller batches under valgrind, which raises their
+counts.
 
 ``--keep`` saves the profiles for ``callgrind_annotate --inclusive=yes``.
 """

@@ -4,6 +4,8 @@
 2. Measure put and get latency on the two nodes in alternating rounds. The idle node is paused with
    SIGSTOP, so that each node does its background work only while it is being measured.
 3. In further rounds, count the keys, and restart the node after SIGKILL.
+
+--gib sets the size, and the disk needs three times as much free space.
 """
 
 import asyncio

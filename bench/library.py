@@ -1,4 +1,14 @@
-"""Measure the Python client library against etcd, against other options, or against a revision."""
+"""Measure the Python client library against etcd, against other options, or against a revision.
+
+``client`` compares the library with etcd and aetcd. ``options`` compares a cluster that has one of
+these options with a cluster that does not:
+
+    tls          TLS on all connections, and a client certificate
+    grpc         the gRPC transport for the client and for peers
+    partitions   16 partitions instead of one
+    paxos        Multi-Paxos instead of Raft
+    quorum       a write quorum of two of five nodes; three followers pause for 20 of every 25 ms
+"""
 
 import asyncio
 import contextlib

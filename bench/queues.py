@@ -1,4 +1,12 @@
-"""Measure jobs relative to another revision, behind a backlog, and in a pipeline of two queues."""
+"""Measure jobs relative to another revision, behind a backlog, and in a pipeline of two queues.
+
+The rows are:
+
+    job, drain   add and finish jobs, or only finish them, relative to --baseline
+    backlog      work behind --keys delayed and as many failed jobs, relative to an empty queue
+    lookup       ``queue.job(id)`` behind --keys waiting jobs, relative to an empty queue
+    pipeline     forward each job to another partition, relative to two queues in one partition
+"""
 
 import asyncio
 import contextlib

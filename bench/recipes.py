@@ -2,6 +2,10 @@
 
 The package ``blocking`` has the workloads. All systems run at the same time, and each round
 measures one after the other.
+
+An ``update`` row acquires a lock, reads a key, writes it with ``holding=`` and releases the lock.
+Two kinds of rows compare kvorum with itself: ``across`` is an update of a key outside the lock's
+partition, and ``fenced`` is a fenced put relative to a plain one.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -1,6 +1,13 @@
 """Compare this revision with another one, on the workloads of the other benchmarks.
 
 Each revision runs its own nodes and its own client library.
+
+    git worktree add ../kvorum-main main
+    KVORUM_COMPILE=required .venv/bin/pip install --target ../baseline '../kvorum-main[server]'
+    make bench ARGS="revisions --baseline ../baseline --rounds 10"
+
+Compile both revisions or neither. A ratio above 1 means that this revision is faster. --rows
+selects a client: asyncio, go, or blocking, which needs a baseline of 0.5.0 or later.
 """
 
 from collections.abc import Callable, Iterator, Sequence

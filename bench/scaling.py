@@ -2,6 +2,9 @@
 
 The clients get one core and the nodes share another, so that the nodes are saturated. Clusters are
 paused while another is measured.
+
+The estimate is rough: it ignores disks and the network, and sharing a core changes batch sizes and
+hides uneven load.
 """
 
 import asyncio

@@ -6,6 +6,8 @@
 4. Stop a follower, write as much data again, and start it: the data that it receives.
 
 Each round uses a new cluster. A baseline runs only the load and the addition of a member.
+
+The benchmark requires Linux and a C compiler.
 """
 
 import asyncio

@@ -145,7 +145,7 @@ def _p99(values: Sequence[float]) -> float:
 
 
 def table(cases: Sequence[Case]) -> Iterator[str]:
-    """Yield the lines of the table in docs/develop/benchmarks.md."""
+    """Yield the lines of a Markdown table."""
     times = "p50 ms | p99 ms | max ms | attempts, mean / p99 | CPU µs"
     rates = "per second | relative to puts"
     yield f"| partitions | protocol | keys per partition | {rates} | {times} |"

@@ -1,5 +1,9 @@
 """Run a cluster under mixed load and routine operations, then check its history and resource use.
 
+The run requires Linux, etcdctl and two idle cores, because clients that are short of CPU time can
+lose their locks. At full size, it must last 40 minutes to reach a steady load. A run of less than
+five minutes checks neither trends nor the times of failed requests.
+
 The exit code is 0 if the run passes, 1 if it has findings and 130 if it is interrupted.
 """
 

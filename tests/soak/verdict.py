@@ -40,13 +40,16 @@ class Tolerance:
     unit_size: float = 1
 
 
-# docs/develop/testing.md gives the reason for each value.
 TOLERANCES = {
+    # The heap fragments.
     "memory": Tolerance(0.10, 0, "MiB", MIB),
+    # RocksDB compacts in cycles, and its diagnostic logs grow to 2 MiB.
     "disk": Tolerance(0.25, 3 * MIB, "MiB", MIB),
+    # RocksDB's files and short-lived clients vary. Connections and watches move between nodes.
     "descriptors": Tolerance(0, 8),
     "leases": Tolerance(0, 8),
     "watches": Tolerance(0, 8),
+    # Tail latency depends on the disk and the scheduler.
     "p99": Tolerance(1.0, 5e6, "ms", 1e6),
 }
 NODES = ("n1", "n2", "n3")

@@ -4,6 +4,8 @@ Client processes send bursts of unary calls with deadlines, cancellations and re
 watch while they write, and read slowly. At the end, each partition's history must be linearizable,
 and every watch must have received each event once and in order. The nodes must have released all
 buffers, calls and watches.
+
+The scenario does not cover accepting connections, TLS, auth, ``Scan`` or the lease calls.
 """
 
 import asyncio
