@@ -136,7 +136,7 @@ class AsyncClient(
             uses the one with the fewest pending requests from this client.
         follower_reads: If true, `balancing` also chooses the node for linearizable reads of keys.
             A follower first catches up with the leader's commit index, so its results are as
-            current as the leader's. Followers do this from feature level 6 on.
+            current as the leader's.
         transport: `"frames"` (kvorum's own protocol over TCP) or `"grpc"`. gRPC is slower and is
             meant for networks that allow only HTTP/2. It requires `pip install 'kvorum[grpc]'`.
         tls: A `TLS` object, the path of the cluster's CA certificate, or True for the system's CAs.

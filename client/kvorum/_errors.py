@@ -26,6 +26,7 @@ class KvorumError(Exception):
     """Base class of all errors of this library.
 
     The client raises these errors; applications catch them and do not need to construct them.
+    Errors and results can be pickled, so a `multiprocessing` worker can return them.
     """
 
     _code: wire.ErrorCode = wire.UNSPECIFIED
@@ -154,7 +155,11 @@ class LimitExceeded(InvalidRequest):
 
 
 class RangeTooLarge(InvalidRequest):
-    """An atomic `delete_range`, a compare or a transaction's scan covers too many keys."""
+    """An atomic `delete_range`, a compare or a transaction's scan covers too many keys.
+
+    The limit is 100,000 keys. For a transaction's scans, and for a delete with `previous` or on a
+    full disk, it is the server's `range_keys_max` (1,000 by default).
+    """
 
 
 class NotAnInteger(InvalidRequest):
@@ -262,11 +267,18 @@ class Stopped(KvorumError):
 
 
 class WrongCluster(KvorumError):
-    """Every endpoint belongs to another cluster, or the cluster has returned to a disk snapshot."""
+    """Every endpoint belongs to another cluster, or the cluster has returned to a disk snapshot.
+
+    The client expects its `cluster_id`, or else the cluster that it first connected to. A restored
+    or recovered cluster has a new id.
+    """
 
 
 class WrongLoop(KvorumError, RuntimeError):
-    """The client is bound to another event loop that is still open. Use one client per loop."""
+    """The client is bound to another event loop that is still open. Use one client per loop.
+
+    Also raised by a watch whose loop is closed. Start a new watch from the old one's `places`.
+    """
 
 
 class ClientClosed(KvorumError):

@@ -29,7 +29,6 @@ class IdentityMethods(KeyValue):
         Raises:
             Unauthenticated: The password or token is invalid, or `user` does not match the client's
                 certificate.
-            Malformed: The reachable nodes run a release that does not have this call.
             Unavailable: No node responded in time.
 
         Example::

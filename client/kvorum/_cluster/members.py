@@ -162,9 +162,8 @@ class MemberMethods(KeyValue):
         """Remove a member, or cancel the addition of a node that has not joined yet.
 
         Removal is permanent: the node's data directory can never rejoin this cluster. If a
-        replacement with the same name has not joined yet, the call only cancels that replacement
-        (from feature level 2 on), and a second call removes the member. Use `cancel_join` to
-        cancel.
+        replacement with the same name has not joined yet, the call only cancels that replacement,
+        and a second call removes the member. Use `cancel_join` to cancel.
 
         Args:
             name: The name of the node.
@@ -208,8 +207,7 @@ class MemberMethods(KeyValue):
             timeout: The deadline for each request, in seconds.
 
         Raises:
-            InvalidRequest: No node with this name is expected to join, or a member has the same
-                name and the cluster is below feature level 2. Nothing was changed.
+            InvalidRequest: No node with this name is expected to join. Nothing was changed.
             UnknownOutcome: The response was lost, so the join may have been cancelled.
 
         Example::
@@ -299,9 +297,8 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The cluster has too few members or is below feature level 6, `replicas`
-                is below the write quorum, or the call lowers the number of replicas while a member
-                is unreachable.
+            InvalidRequest: The cluster has too few members, `replicas` is below the write quorum,
+                or the call lowers the number of replicas while a member is unreachable.
 
         Example::
 
@@ -326,7 +323,7 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: A name is not a cluster limit, or the cluster is below feature level 7.
+            InvalidRequest: A name is not a cluster limit.
                 Also raised if a value is below the current one, exceeds the limit's maximum, or
                 would make responses or snapshot messages too large. Nothing was changed.
             UnknownOutcome: Not every partition confirmed the change in time. Retrying is safe.

@@ -80,8 +80,8 @@ class ClusterMethods(KeyValue):
                 limit the total time. Defaults to the client's `timeout`.
 
         Returns:
-            One result for each member, ordered by name. `error` is set for a node that is down,
-            runs a release before 0.3.0, or has too little free space to rewrite its files.
+            One result for each member, ordered by name. `error` is set for a node that is down
+            or has too little free space to rewrite its files.
 
         Raises:
             Unavailable: No node responded.
@@ -210,7 +210,7 @@ class ClusterMethods(KeyValue):
             Each limit once, for the partition or node where its use is highest.
 
         Raises:
-            Unavailable: No node of release 0.5 or later responded.
+            Unavailable: No node reported its limits.
 
         Example::
 

@@ -37,8 +37,6 @@ DAY_SECONDS = 86_400
 def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
     """Find conditions that may cause problems later, such as expiring certificates.
 
-    Nodes of release 0.1 report too little, so all checks except the one for backups skip them.
-
     Args:
         cluster: The result of `AsyncClient.cluster_status`, ideally with `activity=True`.
         now: The current Unix time.

@@ -129,11 +129,11 @@ class UserMethods(KeyValue):
 
         Args:
             name: The name of the user.
-            keep_keys: Keep those keys until they expire. Requires feature level 7.
+            keep_keys: Keep those keys until they expire.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The number of those keys; None below feature level 7, or if a partition is unavailable.
+            The number of those keys, or None if a partition is unavailable.
 
         Raises:
             InvalidRequest: The user does not exist, or auth is enabled and the user is the last one
@@ -362,8 +362,8 @@ class UserMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: `serial` is invalid, a connected node uses the certificate, the cluster
-                is below feature level 5, or `undo` is given for a certificate that is not revoked.
+            InvalidRequest: `serial` is invalid, a connected node uses the certificate, or `undo`
+                is given for a certificate that is not revoked.
 
         Example::
 
@@ -388,9 +388,6 @@ class UserMethods(KeyValue):
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
-
-        Raises:
-            InvalidRequest: The cluster is below feature level 5.
 
         Example::
 

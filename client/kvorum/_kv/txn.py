@@ -53,8 +53,7 @@ class TxnMethods(ClientBase):
         applied.
 
         The results share a limit, by default 1 MiB and 1000 items. A `Scan` that reaches it sets
-        `ScanResult.more`. A `Get` that exceeds it raises `LimitExceeded`. Clusters below feature
-        level 5 do not reject such a `Get`, so the client fetches the value in an extra request.
+        `ScanResult.more`. A `Get` that exceeds it raises `LimitExceeded`.
 
         Args:
             when: The conditions; see `value`, `version`, `create_revision` and `mod_revision`.

@@ -454,7 +454,8 @@ class RecipeMethods(KeyValue):
         other exception ends the call. In all cases the client resigns first.
 
         A thread cannot be cancelled. With the blocking `Client`, the function runs in the calling
-        thread, and must return when `leadership.lost` is set.
+        thread, and must return when `leadership.lost` is set. An async function runs in its own
+        task, so an anyio shield in it does not stop a cancellation; with anyio, use `stop`.
 
         Args:
             name: The name of the election.
@@ -495,7 +496,7 @@ class RecipeMethods(KeyValue):
 
         The options apply to the jobs that this object takes, and are not stored. Without
         `retry_delay` and `deliveries_max`, a failing job is delivered again immediately and
-        indefinitely. These two options need feature level 8.
+        indefinitely.
 
         Args:
             name: The name of the queue.

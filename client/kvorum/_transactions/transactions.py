@@ -129,6 +129,10 @@ class Transaction:
     methods raise `InvalidRequest`. A transaction that has writes but is never entered causes a
     warning when it is garbage collected.
 
+    Of nested blocks of one transaction, only the outermost commits. An inner block is not a
+    savepoint: if it raises after a write and the error is caught, the outermost block writes
+    nothing and raises `InvalidRequest`.
+
     The transaction reads each partition from a snapshot: the revision of its first read there. In
     each partition, a transaction that writes is limited to 2 MiB and, by default, to 1000 reads,
     scans and writes in total (the server's `transaction_keys_max`).
@@ -389,8 +393,8 @@ class Transaction:
     ) -> None:
         """Store a value when the transaction commits.
 
-        `lease`, `ttl` and `keep_ttl=True` exclude each other, and need feature level 7. Without one
-        of them, the key does not expire, even if it had a lease or TTL before.
+        `lease`, `ttl` and `keep_ttl=True` exclude each other. Without one of them, the key does not
+        expire, even if it had a lease or TTL before.
 
         Args:
             key: The key.
@@ -466,7 +470,7 @@ class Transaction:
             minimum: The lowest allowed result.
             maximum: The highest allowed result.
             ttl: If the commit creates the key, delete it after this many seconds. An existing key
-                keeps its expiry. Needs feature level 7.
+                keeps its expiry.
 
         Raises:
             NotAnInteger: The stored value is not a decimal integer.
@@ -486,13 +490,12 @@ class Transaction:
     def enqueue(
         self, queue: AnyQueue | Blocking[AnyQueue], value: Bytes, *, delay: Duration = 0
     ) -> None:
-        """Append a job to a queue when the transaction commits. Needs feature level 7.
+        """Append a job to a queue when the transaction commits.
 
         Args:
             queue: A `Queue` of the same client. Its new jobs keep the order of the calls.
             value: The job's payload.
-            delay: Deliver the job no earlier than this many seconds after the commit starts. Needs
-                feature level 8.
+            delay: Deliver the job no earlier than this many seconds after the commit starts.
 
         Example::
 

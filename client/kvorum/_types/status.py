@@ -14,8 +14,8 @@ class ArchiveStatus:
     Part of `NodeStatus`; users do not construct it.
 
     Attributes:
-        location: The absolute path or the URL. Empty below feature level 8, or if release 0.5
-            writes the archive. In both cases, neither damage nor gaps are reported.
+        location: The absolute path or the URL. If it is empty, neither damage nor gaps are
+            reported.
         lag_seconds: The age of the newest saved state.
         interval_seconds: The `--interval` of `kvorum backup follow`.
         damage: The last missing or corrupt object that was found within the archive's retention
@@ -143,26 +143,24 @@ class GroupStatus:
     transactions: int = 0
     """The number of transactions that hold locks in this group."""
     backup_at: float = 0.0
-    """The Unix time of the group's last backup; 0 if there was none. Below feature level 5, a node
-    knows only the backups that it served.
-    """
+    """The Unix time of the group's last backup; 0 if there was none."""
     spare_voters: int | None = None
-    """How many more voters can fail without stopping writes. Leaders only, from release 0.4 on."""
+    """How many more voters can fail without stopping writes. Leaders only."""
     history_since: float = 0.0
     """The Unix time of the oldest readable revision; 0 if unknown."""
     history_bytes: int = 0
-    """The uncompressed size of the history; 0 before release 0.6."""
+    """The uncompressed size of the history."""
     undo_budget_bytes: int = 0
     """The partition's share of the disk space that the node may use for history that it keeps only
-    for undo; 0 before release 0.6.
+    for undo.
     """
     undo_age_seconds: float = 0.0
     """How far back undo should reach: the node's option `undo_age_ms`, in seconds. It is 0 if the
-    node keeps no history for undo, and before release 0.6.
+    node keeps no history for undo.
     """
     undo_reach_seconds: float = 0.0
     """An estimate of how far back undo can reach. It is less than `undo_age_seconds` if the history
-    of that period would exceed `undo_budget_bytes`, and 0 before release 0.6.
+    of that period would exceed `undo_budget_bytes`.
     """
 
 
@@ -292,7 +290,7 @@ class NodeStatus:
     oldest first. Empty unless requested.
     """
     election_timeout_ms: int = 0
-    """The minimum time after which an unresponsive leader is replaced; 0 in release 0.1."""
+    """The minimum time after which an unresponsive leader is replaced."""
     open_files: int = 0
     open_files_max: int = 0
     """The process's limit for `open_files`, which counts files and connections."""
@@ -307,13 +305,9 @@ class NodeStatus:
     ca_ends: float = 0.0
     """The Unix time at which the certificate of the node's CA expires; 0 without TLS."""
     certificate_begins: float = 0.0
-    """The Unix time at which the node's TLS certificate became valid; 0 without TLS, and before
-    release 0.3.0.
-    """
+    """The Unix time at which the node's TLS certificate became valid; 0 without TLS."""
     ca_begins: float = 0.0
-    """The Unix time at which the certificate of the node's CA became valid; 0 without TLS, and
-    before release 0.3.0.
-    """
+    """The Unix time at which the certificate of the node's CA became valid; 0 without TLS."""
     certificate_serial: str = ""
     """The serial number of the node's TLS certificate, in hexadecimal."""
     accepts_plaintext: bool = False
@@ -323,16 +317,16 @@ class NodeStatus:
     """The number of users who may manage users and roles (the capability `users`)."""
     etcd_tag: str | None = None
     """The hash tag under which the node's etcd API stores its keys, as `{TAG}KEY`, so that they are
-    all in one partition. Empty if no tag is configured. None if the node's release has no etcd API.
+    all in one partition. Empty if no tag is configured. None if the node does not report it.
     """
     storage_quota_bytes: int = 0
     """The node's option `storage_quota_bytes`; 0 if it has no storage quota."""
     storage_used_bytes: int = 0
-    """The size of the database files that count against the quota; 0 before release 0.3.0."""
+    """The size of the database files that count against the quota."""
     storage_quota_exceeded: bool = False
     """Whether the partitions that the node leads reject writes that add data."""
     limits: tuple[LimitUsage, ...] = ()
-    """The limits and their use; empty before release 0.5."""
+    """The limits and their use."""
     archive_lag_seconds: float | None = None
     """The age of the newest state that `kvorum backup follow` saved; None without an archive. With
     several archives, this field describes the one that has missed the most intervals.
@@ -340,11 +334,11 @@ class NodeStatus:
     archive_interval_seconds: float = 0.0
     """The `--interval` of the archive that `archive_lag_seconds` describes."""
     archives: tuple[ArchiveStatus, ...] = ()
-    """The state of each archive; empty before release 0.6."""
+    """The state of each archive."""
     log_free_bytes: int = 0
-    """The free space on the disk of the write-ahead log; 0 before release 0.7."""
+    """The free space on the disk of the write-ahead log."""
     state_free_bytes: int = 0
-    """The free space on the disk of the state; 0 before release 0.7."""
+    """The free space on the disk of the state."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.

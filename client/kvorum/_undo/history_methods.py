@@ -43,8 +43,7 @@ class HistoryMethods(KeyValue):
         """Return the puts and deletes that have not been compacted, with their times and users.
 
         For a large prefix, a node searches the changes of whole partitions. `since` and `until`
-        shorten the search. Without `from_backup`, a prefix and the filters (`since`, `until` and
-        `author`) require feature level 6.
+        shorten the search.
 
         Args:
             key: A single key. It may have been deleted.

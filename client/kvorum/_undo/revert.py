@@ -143,9 +143,8 @@ class RevertMethods(KeyValue):
                 file open for binary reading, and replaces `to`. An archive is a directory or
                 `s3://BUCKET/PREFIX`, and requires a time as `to` or `before`.
             with_ttl: Also revert the keys that had a TTL and would not have expired yet. They get
-                their remaining time. Requires feature level 8, and excludes `from_backup`. Keys
-                that are still skipped cause a warning, except for deleted keys that would have
-                expired.
+                their remaining time. Excludes `from_backup`. Keys that are still skipped cause a
+                warning, except for deleted keys that would have expired.
             skip_conflicts: As in `apply_revert`.
             diff: Keep the current values for `Revert.replaced`.
             dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`. Warnings are

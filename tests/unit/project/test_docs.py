@@ -151,8 +151,8 @@ def test_every_client_error_is_documented() -> None:
         for name, value in public.items()
         if isinstance(value, type) and issubclass(value, kvorum.KvorumError)
     }
-    rows = re.findall(r"^\| `(\w+)` \|", read("docs/reference/errors.md"), re.MULTILINE)
-    assert sorted(rows) == sorted(errors - {"KvorumError"})
+    first_cells = re.findall(r"^\| (`.*?) \|", read("docs/reference/errors.md"), re.MULTILINE)
+    assert sorted(re.findall(r"\w+", " ".join(first_cells))) == sorted(errors - {"KvorumError"})
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

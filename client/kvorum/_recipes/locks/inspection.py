@@ -40,7 +40,7 @@ class LockInfo:
         token: The fencing token.
         lease: The id of the client's lease.
         age: The seconds since the client requested the lock, including its wait. None if that is
-            unknown, as it is below feature level 6.
+            unknown.
         is_older: Whether `age` is only a lower bound, because the history has been compacted.
     """
 

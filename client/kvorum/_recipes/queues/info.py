@@ -113,7 +113,7 @@ class QueueInfo:
         name: The name, without the client's namespace.
         counts: The number of jobs in each state.
         age: The seconds since the oldest waiting, running or due job became available. None if
-            there is no such job, or if its age is unknown, as it is below feature level 6.
+            there is no such job, or if its age is unknown.
         is_older: Whether `age` is only a lower bound, because the history has been compacted.
     """
 

@@ -81,7 +81,7 @@ class Queue:
 
         Args:
             value: The job's payload.
-            delay: Deliver the job no earlier than after this many seconds. Needs feature level 8.
+            delay: Deliver the job no earlier than after this many seconds.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -116,7 +116,7 @@ class Queue:
 
         Args:
             values: The payloads.
-            delay: Deliver the jobs no earlier than after this many seconds. Needs feature level 8.
+            delay: Deliver the jobs no earlier than after this many seconds.
             timeout: The deadline in seconds. Jobs are sent in batches of up to 1,024 jobs and
                 1 MiB, and the deadline applies to each batch separately.
 
@@ -160,6 +160,10 @@ class Queue:
 
     def take(self, *, timeout: Duration | None = None, stop: Stop | None = None) -> Job:
         """Return a context manager that waits for the next job and claims it on entry.
+
+        Neither `timeout` nor `stop` interrupts a claim that has started. If a signal handler sets
+        a `threading.Event`, the main thread must not call `wait` on it, because the two calls can
+        deadlock. `take` and `work` only call `is_set`.
 
         Args:
             timeout: The time to wait for a job, in seconds; None waits forever.
@@ -225,6 +229,9 @@ class Queue:
 
     async def size(self, *, timeout: Duration | None = None) -> int:
         """Count the jobs in the queue that are not finished yet.
+
+        This waits for transactions that are adding or finishing a job, so it can raise `Locked`
+        after a client has died during its commit.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
