@@ -97,6 +97,10 @@ def ca(directory: Path, days: int, force: bool) -> None:
 
     Distribute ca.pem to all nodes and clients. ca.key can issue a certificate for any node or user,
     so keep it only on the machine where you issue certificates.
+
+    To use your own CA instead, save its key as ca.key, and its certificate as ca.pem, followed by
+    the chain up to its root. Distribute only your CA's certificate, because the root would also
+    admit certificates from other CAs.
     """
     _require_cryptography()
     from kvorum_cli.certificates import make_ca
@@ -166,7 +170,8 @@ def node(name: str, hosts: tuple[str, ...], directory: Path, days: int, force: b
 def client(name: str, browser: bool, directory: Path, days: int, force: bool) -> None:
     """Create a client certificate for a user.
 
-    The cluster authenticates a client that presents it as the user NAME.
+    The cluster authenticates a client that presents it as the user NAME. To open the dashboard,
+    import NAME.p12 into the browser with the printed password, and ca.pem as an authority.
     """
     _require_cryptography()
     from kvorum_cli.certificates import make_browser_file, make_user

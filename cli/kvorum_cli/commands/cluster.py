@@ -73,6 +73,12 @@ def status(watch: bool) -> None:
 
     Queries each node directly, so it works without a quorum. Exits with 4 if no node responds, and
     with 9 if no responding node has a replica of some partition.
+
+    LAG counts the entries that the leader has committed and the node has not applied; above 1,000,
+    the node is 'catching up'. DISK is the size of its log and database. COMPACTED is the oldest
+    readable revision, LOG the range of entries in the log, and SESSIONS the number of client
+    sessions. With several partitions, COMMIT and APPLIED are sums, and TERM and LAG are maxima.
+    COMES and GOES list the nodes that gain and lose a replica.
     """
     if watch:
         call(_watch)

@@ -14,7 +14,7 @@ from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help
 from kvorum_cli.views.output import name_of, write_json, write_line, write_note
 
 striped_option = click.option(
-    "--striped", is_flag=True, help="Use a striped counter (several keys)."
+    "--striped", is_flag=True, help="Use a striped counter; no single key holds its total."
 )
 
 

@@ -52,6 +52,9 @@ def doctor(data: Path | None) -> None:
 
     Lists the most severe problems first and changes nothing. Measures the local disk for up to
     three seconds. Exits with 10 if there is a warning or a critical problem.
+
+    The checks cover quorums, links, zones, disks, clocks, versions, limits, stuck transactions,
+    backups, certificates and auth.
     """
     problems = _machine_problems(_existing(data))
     cluster_problems, tolerance = _check_cluster()

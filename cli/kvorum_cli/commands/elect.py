@@ -56,9 +56,9 @@ def elect(
 ) -> int:
     """Run COMMAND while this process is the leader.
 
-    One of the candidates for NAME is elected. Waits to be elected, for at most --timeout if
-    given. COMMAND then runs as with 'kvorum lock': it is stopped if the leadership is lost, and the
-    leadership is released when it exits.
+    One of the candidates for NAME is elected. Waits to be elected, for at most --timeout if given.
+    COMMAND then runs as with 'kvorum lock': it is stopped if the leadership is lost, and the
+    leadership is released when it exits. With --again, the process also waits out cluster outages.
     """
     if observe:
         if command or value is not None or again:

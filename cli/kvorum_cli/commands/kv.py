@@ -125,7 +125,8 @@ def put(
 ) -> None:
     """Set KEY to VALUE and print the new revision.
 
-    If VALUE is '-', it is read from standard input.
+    If VALUE is '-', it is read from standard input. Input is stored unchanged, including a trailing
+    newline. A put without --ttl or --lease makes KEY permanent.
     """
     content = read_value("VALUE", value, "--file", file)
     if content is None:
@@ -193,6 +194,8 @@ def delete(
     larger range is deleted in batches, as is a range in several partitions whose atomic delete
     fails; after an error, run the command again. With --holding, the delete is atomic or fails. The
     command that restores the range is printed on standard error.
+
+    A missing KEY is exit code 1, but an empty range is not an error.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
@@ -295,6 +298,8 @@ def scan(
 
     With --env, prints a .env file that sh can source and 'kvorum import' reads. If a key is not a
     valid name or a value is not text, prints nothing and exits with 5.
+
+    A scan of any size reads one consistent snapshot of each partition.
     """
     if env and (count or keys_only or settings().json):
         raise click.UsageError("--env cannot be combined with --count, --keys-only or -o json")

@@ -77,6 +77,7 @@ def lock(
     If the lock cannot be renewed, COMMAND gets SIGTERM five seconds before the lock expires, or a
     quarter of --ttl if that is less. SIGKILL follows before another client can acquire the lock.
     The exit code is then 7. COMMAND is also killed if it is suspended (Ctrl-Z) beyond --ttl.
+    Detached daemons and processes of other users are not terminated.
 
     A lock cannot stop a write that is in flight, or a paused machine that resumes. Therefore add
     --holding to put, delete, cas, incr and txn. For other resources, COMMAND receives

@@ -322,7 +322,8 @@ def transfer(name: str, group: int | None, wait: bool) -> None:
     """Transfer leadership to a member.
 
     Applies to every group in which NAME votes, unless --group is given. Exits with 4 if NAME does
-    not become leader in time.
+    not become leader in time. With several partitions, leadership returns to the preferred leaders
+    after a few seconds.
     """
 
     async def run(client: AsyncClient) -> list[int]:

@@ -132,7 +132,8 @@ def pop(
     with 1 if none arrives.
 
     COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
-    above 1 means that an earlier attempt failed.
+    above 1 means that an earlier attempt failed. Every job is processed at least once. COMMAND runs
+    as with 'kvorum lock'.
     """
     if not command:
         standard_output("a command")  # fail before the job is taken
@@ -352,7 +353,7 @@ def retry(name: str, job: int | None) -> None:
     """Return the failed jobs to a queue.
 
     With JOB, return only that job, or end its delay if it is delayed. Exits with 1 if JOB is
-    neither failed nor delayed.
+    neither failed nor delayed. The delivery count of a failed job is reset to 0.
     """
     count = call(lambda client: client.queue(name_of(name)).retry(job), name)
     if job is not None and not count:

@@ -89,7 +89,7 @@ def txn(file: str, holding: list[Fence] | None) -> None:
       end
 
     Values are compared as bytes, not as numbers, so 4 > 29. To keep a number above a bound, use
-    'incr KEY by -30 min 0'.
+    'incr KEY by -30 min 0'. The optional words of scan and incr must be in the order shown.
 
     A nested txn requires that all keys are in one partition and fit in one request. Other txns may
     span partitions and be larger.

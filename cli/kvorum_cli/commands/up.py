@@ -91,6 +91,10 @@ def up(
 
     If --data already contains a cluster, it restarts with its original settings. Node options are
     read from the environment: KVORUM_LOG_LEVEL=debug kvorum up.
+
+    The directory has each node's data, log and process ID: n1/, n1.log and n1.pid. To restart a
+    crashed node, run 'kvorum up --detach' in a second shell. With TLS, load the client's settings
+    with '. kvorum-data/client.env'.
     """
     if settings().endpoints is not None:
         raise click.UsageError("'kvorum up' starts its own cluster: omit --endpoints")

@@ -265,7 +265,8 @@ def grant(name: str, **options: Any) -> None:
 def revoke(name: str, **options: Any) -> None:
     """Revoke what 'kvorum role grant' granted.
 
-    The change takes effect on every node within two seconds.
+    The change takes effect on every node within two seconds. If any of the permissions was not
+    granted, nothing changes (exit code 5).
     """
     permissions = _permission_arguments(**options)
     call(lambda client: client.revoke(name, **permissions), name)

@@ -109,7 +109,8 @@ def watch(
     With --exec, the shell runs COMMAND for each change, one at a time. COMMAND reads the value (or,
     with --output json, the whole event) from standard input. Its environment has KVORUM_EVENT_KIND,
     KVORUM_EVENT_KEY, KVORUM_EVENT_REVISION and KVORUM_ENDPOINTS. If COMMAND fails, the watch exits
-    with the same code. After a delete, the value is empty; --only put skips deletes.
+    with the same code. After a delete, the value is empty; --only put skips deletes. On SIGTERM or
+    Ctrl-C, COMMAND has five seconds to exit.
 
     With --batch, COMMAND runs once at the start, and then after each burst of changes, which ends
     after 0.2 s without a change or lasts 2 s. It gets only KVORUM_EVENT_REVISION and
