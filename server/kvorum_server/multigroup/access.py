@@ -380,7 +380,7 @@ class Access:
             permissions,
             0 if identity is None else identity.number,
             replica.group,
-            (lambda _: ()) if partition is None else partition.keys_of_lease,
+            _no_keys if partition is None else partition.keys_of_lease,
             partial(self.auditor.denied, request.connection, identity),
             self.config,
             password_owner=user.name if user is not None and user.HasField("password") else "",
@@ -439,3 +439,8 @@ class Access:
             return permissions
         error = authorize_capability(permissions, capability) if capability else None
         return None if error is None else self._if_current(error)
+
+
+def _no_keys(lease: int) -> tuple[bytes, ...]:
+    """Return no keys, because the catalog has no leases."""
+    return ()
