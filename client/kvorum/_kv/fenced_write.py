@@ -137,7 +137,7 @@ class _FencedWrite:
     def _check_support(self, is_old: bool) -> None:
         put = self._operation.put
         is_unsupported_by_commit = self._arm == "txn" or put.lease or put.ttl_ms
-        action = "a write with the key and the lock in different partitions"
+        action = "the key and the lock are in different partitions, so this write"
         if not self._caller.dispatcher.has_sessions:
             problem = f"{action} needs a client without sessions=False"
         elif is_old and is_unsupported_by_commit:
