@@ -287,7 +287,9 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
-    near = _nearest(word, candidates)
+    names = list(candidates)
+    completions = [name for name in names if name.startswith(word)]
+    near = completions[0] if len(completions) == 1 else _nearest(word, names)
     return f"did you mean {near}?" if near else "kvorum-server --help lists all options"
 
 

@@ -102,7 +102,8 @@ class KeptAliveLease:
             return reason
         return (
             f"{reason}, because this process was busy or paused, which delayed the renewal by "
-            f"{stalled:.1f} s; raise the ttl, or avoid blocking the event loop or holding the GIL"
+            f"at least {stalled:.1f} s; raise the ttl, or avoid blocking the event loop or holding "
+            "the GIL"
         )
 
     def stalls_until(self, now: float, timer_at: float) -> dict[float, float]:

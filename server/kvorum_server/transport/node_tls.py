@@ -86,7 +86,8 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
         except ssl.SSLError as error:
             raise TlsError(
                 f"other nodes would reject {config.tls_certificate} when verifying it against "
-                f"{config.tls_ca}: {reason_of(error)}"
+                f"{config.tls_ca}: {reason_of(error)}; if this is not the file that you "
+                "configured, unset the environment variable KVORUM_TLS_CERTIFICATE"
             ) from None
         if names.node != config.name:
             raise TlsError(

@@ -181,6 +181,7 @@ def test_migration_guide_has_each_option_of_etcd_with_its_equivalent() -> None:
 def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "tick-ms = 5\n")
     assert reason(["--tick-m", "5"]) == "--tick-m is not an option; did you mean --tick-ms?"
+    assert reason(["--tls-cert=x"]).endswith("did you mean --tls-certificate?")
     assert reason(["--tickms=5"]) == "--tickms is not an option; did you mean --tick-ms?"
     assert reason([], {"KVORUM_TICKMS": "5"}) == (
         "KVORUM_TICKMS is not an option; did you mean KVORUM_TICK_MS?"

@@ -39,6 +39,7 @@ def test_a_node_checks_its_own_files(tmp_path: Path) -> None:
     assert "the key does not match the certificate" in startup_error(
         TlsFiles(ours.ca, good.certificate, ours.node("n2").key)
     )
+    assert "unset the environment variable" in startup_error(ours.user("ann"))
     assert startup_error(ours.server("localhost")), "a server-only certificate cannot dial peers"
 
 
