@@ -12,6 +12,7 @@ import pytest
 
 from kvorum import TLS, AsyncClient, Client, Transport, Unauthenticated, Unavailable
 from kvorum_cli.certificates import make_ca, make_user
+from tests.integration.life.manual import Section
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.kit.shell import KVORUM
 
@@ -185,3 +186,31 @@ def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
     grow = f"kvorum grow 3 --data '{local.data}'"
     assert "already has 4 nodes" in local.shell(grow)
     assert "3 nodes; nobody joined" in local.shell(f"kvorum member remove n4 && {grow}")
+
+
+def test_user_with_a_certificate_can_use_a_restored_local_cluster(tmp_path: Path) -> None:
+    restore = Section("backup.md", "Restore")
+    port = free_ports(2)[0]
+    log_in_as_ann = 'export KVORUM_TLS_CERTIFICATE="$files/ann.pem" KVORUM_TLS_KEY="$files/ann.key"'
+    commands = [
+        f"cd '{tmp_path}'",
+        f"kvorum up --detach --tls --data old --nodes 1 --base-port {port}",
+        ". old/client.env; files=old/certificates",
+        "kvorum cert client ann --directory $files",
+        log_in_as_ann,
+        "kvorum auth enable --admin ann",
+        "kvorum put greeting hello",
+        "kvorum backup save nightly.kvb",
+        "kvorum down --data old",
+        restore.command("backup restore", {"3": f"1 --base-port {port + 1}"}),
+        restore.command("--tls") + " --detach",
+        restore.command("client.env") + "; files=new/certificates",
+        restore.command("cert client"),
+        log_in_as_ann,
+        "kvorum get greeting",
+    ]
+    try:
+        output = in_shell("set -e\n" + "\n".join(commands))
+        assert output.endswith("\nhello\n"), output
+    finally:
+        in_shell(f"cd '{tmp_path}'; kvorum down --data old; kvorum down --data new")
