@@ -1,5 +1,6 @@
 """Reads in a txn whose results exceed one page, through the library, the CLI and gRPC."""
 
+import asyncio
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,6 +27,7 @@ from kvorum._core.results import TXN
 from kvorum._kv.txn_reads import complete_reads
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
+from tests.integration.support.released import wait_for_level
 from tests.integration.support.store_calls import Caller, code_of
 from tests.kit.cluster import Cluster, reusable_cluster
 from tests.kit.shell import Shell
@@ -38,6 +40,8 @@ DELETE_B = wire.Operation(delete=wire.Delete(key=b"b"))
 def single_node(factory: pytest.TempPathFactory, level: int) -> Iterator[Cluster]:
     options = ("--initial-level", str(level))
     with reusable_cluster(factory.mktemp("reads"), 1, options=options) as cluster:
+        # Below level 5, a new cluster serves requests before it has reached its level.
+        asyncio.run(wait_for_level(cluster, level))
         yield cluster
 
 
