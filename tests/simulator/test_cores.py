@@ -9,7 +9,7 @@ from tests.simulator.cores.run import failures, run_cores
 
 BATCHES = [range(first, first + 50) for first in range(1, 151, 50)]
 
-REGRESSION_SEEDS = [("raft", 900848), ("raft", 7250195), ("paxos", 944274)]
+REGRESSION_SEEDS = [("raft", 900848), ("raft", 7250195), ("paxos", 944274), ("paxos", 808324)]
 """Seeds that once failed, each for a different reason."""
 
 pytestmark = pytest.mark.timeout(600)

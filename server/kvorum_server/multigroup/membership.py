@@ -28,6 +28,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import FEATURE_LEVEL, RAISED_LIMITS_LEVEL, USER_LIMITS_LEVEL
 from kvorum_server.config import Config
+from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.quorum import keeps_serving
 from kvorum_server.events import JoinRequested
 from kvorum_server.multigroup.balancing import Balancing
@@ -50,6 +51,7 @@ from kvorum_server.types import (
     Envelope,
     GroupId,
     HeartbeatRequest,
+    HeartbeatResponse,
     Member,
     NodeId,
     ReplicaId,
@@ -419,8 +421,8 @@ class MembershipManager:
         """Create the replica to which a leader has sent `envelope`, as an empty learner. Delete any
         older replica of the group first.
 
-        Return None unless `envelope` holds an append, a heartbeat or a snapshot chunk, and this
-        node is in a cluster.
+        Return None unless `envelope` holds an append, a heartbeat or a snapshot chunk, this node is
+        in a cluster, and the leader may replace the older replica.
         """
         if self._replicas.bootstrap is None:
             return None
@@ -430,7 +432,12 @@ class MembershipManager:
             return None
         present = self._replicas.by_group.get(group)
         if present is not None:
-            # A leader gives this node a new replica id only if the old one is no longer a member.
+            if not may_replace(present.consensus, message.term):
+                # The response makes the sender step down. If `present` was removed after a failed
+                # election, the next leader then has a term that is high enough to replace it.
+                response = HeartbeatResponse(present.consensus.term)
+                outbox.send_message(peer, group, target, envelope.source_replica, response)
+                return None
             self.end(present, outbox)
         source = Member(envelope.source_replica, peer)
         # The replica knows only itself and the sender: no voters and no removed replicas.
@@ -525,6 +532,16 @@ class MembershipManager:
                     f"{' and '.join(missing) or 'it is the only voter'}"
                 )
         return None
+
+
+def may_replace(present: ConsensusCore, term: int) -> bool:
+    """Return whether the leader of `term` may replace `present` with a replica of a higher id.
+
+    A current leader gives a node a new id only if the old one is no longer a member. A deposed
+    leader may have assigned the id in an entry that was never committed, while its successor has
+    made `present` a voter. That voter has then seen the successor's term.
+    """
+    return term >= present.term
 
 
 def describe(configuration: Configuration) -> dict[str, str | int]:

@@ -10,6 +10,7 @@ These invariants are asserted:
   logs are not ahead of its own.
 * A committed entry is durable on a quorum, in both halves of a joint configuration.
 * A committed entry is the same on all replicas, and is delivered once and in order.
+* A voter of the newest committed configuration is never deleted.
 * A read sees at least the state that any replica had applied when the read started.
 """
 
@@ -265,19 +266,23 @@ class Group:
         """Return whether `machine` hosts the replica to which `packet` is addressed.
 
         If a leader sends to a replica ID that is higher than any that the machine has hosted,
-        create that replica first.
+        create that replica first, unless the leader is deposed.
         """
+        back = packet.machine, packet.replica
         if machine.replica == packet.target:
             return True
         if packet.target <= max(machine.retired, machine.replica):
             if not isinstance(packet.message, ReplicaRemoved):
                 response = ReplicaRemoved(packet.target)
-                back = packet.machine, packet.replica
                 self._send(Packet(machine.identity, packet.target, *back, response))
             return False
         if not isinstance(packet.message, AppendRequest | HeartbeatRequest):
             return False
-        if machine.disk is not None:
+        if machine.core is not None:
+            if not membership.may_replace(machine.core, packet.message.term):
+                rejection = HeartbeatResponse(machine.core.term)
+                self._send(Packet(machine.identity, packet.target, *back, rejection))
+                return False
             self.end(machine)
         members = (
             Member(packet.replica, packet.machine),
@@ -289,9 +294,20 @@ class Group:
 
     # --- Members ---
 
+    def committed_configuration(self) -> tuple[int, Configuration]:
+        """Return the newest committed configuration, preceded by its index."""
+        for entry in reversed(self.committed):
+            if entry.kind is EntryKind.CONFIGURATION:
+                return entry.index, Configuration.decode(entry.payload)
+        return 0, self.initial
+
     def end(self, machine: Machine) -> None:
         """Retire a replica that is no longer a member."""
         self.log_line(f"{machine} retires r{machine.replica}")
+        _, members = self.committed_configuration()
+        is_member = members.identity_of(machine.replica) == machine.identity
+        is_voter = is_member and machine.replica in members.all_voters()
+        assert not is_voter, f"{machine} deletes the voter r{machine.replica}"
         machine.retire()
 
     def _notify_removed(self, machine: Machine, core: ConsensusCore, before: Configuration) -> None:

@@ -77,6 +77,7 @@ MUTANTS = (
     CoreMutant(
         membership.wait_for_declined_replica, "kvorum 0.1.0", profile=options.changing_members
     ),
+    CoreMutant(membership.obey_deposed_leader, "kvorum 0.7.0", profile=options.rival_changes),
     CoreMutant(membership.rely_on_rebuilding_voters, "kvorum 0.1.0"),
     CoreMutant(paxos.forget_the_promise, "Paxos Made Simple, 2.2", "paxos"),
     CoreMutant(paxos.ignore_accepted_entries, "Paxos Made Simple, P2c", "paxos"),

@@ -199,6 +199,12 @@ def changing_members(options: Options) -> Options:
     return replace(weight, machines=5, voters=3, write_quorum=0, config=config, steps=200)
 
 
+def rival_changes(options: Options) -> Options:
+    """Let a deposed leader and its successor add the same machines under different IDs."""
+    weight = _only(options, interrupt_change=3, work=3, arrive_late=3)
+    return replace(weight, machines=6, voters=3, wanted=3, write_quorum=0, steps=100)
+
+
 def lost_states(options: Options) -> Options:
     """Make replicas lose their state machine data, and send no snapshots while faults last."""
     weight = _only(options, lose_state=1, isolate=3, campaign=1, crash=0.2, restart=0.5)

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from kvorum_proto.command_pb2 import Placement, Seat
 from kvorum_server.consensus.quorum import can_serve
 from kvorum_server.consensus.ready import Role
-from kvorum_server.types import Configuration, Entry, EntryKind, NodeId, ReplicaId
+from kvorum_server.types import Configuration, Entry, EntryKind, Member, NodeId, ReplicaId
 from tests.simulator.cores.group import Group, Packet
 from tests.simulator.cores.machine import Machine
 from tests.simulator.cores.options import Options, Profile, as_drawn, draw_options
@@ -281,6 +281,21 @@ class Run:
             self.work()
         self.heal()
 
+    def interrupt_change(self) -> None:
+        """Replace a leader that has just started a membership change, and delay its messages."""
+        self.work()
+        for machine in self.group.leading():
+            self.place()
+            self.group.reconcile(machine, self.placements[-1])
+            self._tick(machine)
+            self.late += self.group.network
+            self.group.network = []
+            machine.crash(0)
+        self.place()
+        self.work()
+        self.work()
+        self.restart()
+
     def _split(self, side: set[NodeId]) -> None:
         others = set(self.identities) - side
         out = {(one, other) for one in side for other in others}
@@ -334,15 +349,16 @@ class Run:
 
     def is_quorum(self, machines: Sequence[Machine]) -> bool:
         """Return whether `machines` are a quorum of every configuration that may be in effect."""
-        replicas = {machine.replica for machine in machines}
-        return all(can_serve(one, replicas) for one in self._configurations())
+        # A deposed leader may have given the ID of a member to another machine.
+        present = {Member(machine.replica, machine.identity) for machine in machines}
+        return all(
+            can_serve(one, {member.replica for member in present.intersection(one.members)})
+            for one in self._configurations()
+        )
 
     def _configurations(self) -> list[Configuration]:
         """Return the newest committed configuration and all that may follow it."""
-        committed, newest = 0, self.group.initial
-        for entry in self.group.committed:
-            if entry.kind is EntryKind.CONFIGURATION:
-                committed, newest = entry.index, Configuration.decode(entry.payload)
+        committed, newest = self.group.committed_configuration()
         return [
             newest,
             *(

@@ -76,6 +76,11 @@ def wait_for_declined_replica(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(membership, "next_step", next_step_ignoring_declined)
 
 
+def obey_deposed_leader(patch: pytest.MonkeyPatch) -> None:
+    """A deposed leader's message with a higher replica ID replaces a node's replica."""
+    patch.setattr(membership, "may_replace", lambda present, term: True)
+
+
 def rely_on_rebuilding_voters(patch: pytest.MonkeyPatch) -> None:
     """Voters are removed while the remaining voters are still rebuilding their states."""
     patch.setattr(ReplicaHealth, "with_state", lambda self: {self._core.replica, *self._followers})

@@ -10,6 +10,7 @@ from kvorum_server.types import (
     ConsensusMessage,
     Envelope,
     HeartbeatRequest,
+    HeartbeatResponse,
     ReplicaRemoved,
     TimeoutNow,
     VoteRequest,
@@ -72,6 +73,22 @@ def test_higher_replica_id_replaces_lower_one() -> None:
     receive(machine, 4, HeartbeatRequest(6, 0))
     assert [envelope.message for _, envelope in machine.sent] == [ReplicaRemoved(4)]
     assert machine.replica.replica == 7
+
+
+def test_higher_replica_id_from_deposed_leader_keeps_replica() -> None:
+    machine = newcomer()
+    receive(machine, 4, HeartbeatRequest(3, 0))
+    machine.crash()
+    machine.start()
+    machine.sent.clear()
+    receive(machine, 5, HeartbeatRequest(1, 0))
+    assert machine.replica.replica == 4
+    ((peer, envelope),) = machine.sent
+    assert (peer, envelope.source_replica, envelope.target_replica) == (LEADER, 5, 2)
+    assert isinstance(envelope.message, HeartbeatResponse)
+    assert envelope.message.term == 3, "the response makes the leader step down"
+    receive(machine, 5, HeartbeatRequest(3, 0))
+    assert machine.replica.replica == 5
 
 
 def test_removed_replica_stays_removed_after_crash() -> None:
