@@ -19,7 +19,11 @@ from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 
 pytestmark = pytest.mark.timeout(600)
 
-REGRESSION_SEEDS = {"paxos": (950522, 950746, 961062, 7700902), "regional_network": (960173,)}
+REGRESSION_SEEDS = {
+    "paxos": (950522, 950746, 961062, 7700902),
+    "regional_network": (960173,),
+    "slow_commit_points": (810143,),
+}
 FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": range(21, 31)}
 LONGEST_SEEDS = {1, 2, 3, 6, 7, 10, 11, 17, 19, 20, 22, 23, 24, 30}
 SEEDS = [

@@ -131,12 +131,11 @@ class FairShareLimiter:
         """Add rejected requests to the backlog, and return the retry delay in milliseconds."""
         self._rejected.requests += requests
         self._rejected.size_bytes += size_bytes
-        return retry_after_ms(
-            max(
-                (self._total.requests + self._rejected.requests) / self._requests_max,
-                (self._total.size_bytes + self._rejected.size_bytes) / self._bytes_max,
-            )
-        )
+        backlog = self._total.requests + self._rejected.requests
+        backlog_bytes = self._total.size_bytes + self._rejected.size_bytes
+        # An idle node admits a request of any size, so a request fills the limit at most once.
+        by_size = min(backlog_bytes / self._bytes_max, backlog)
+        return retry_after_ms(max(backlog / self._requests_max, by_size))
 
     @property
     def requests(self) -> int:

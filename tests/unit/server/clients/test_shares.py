@@ -65,8 +65,14 @@ def test_retry_delay_grows_with_rejections() -> None:
 
 
 def test_large_rejected_requests_count_by_bytes() -> None:
-    limiter = shares()
-    assert limiter.reject(1, LIMIT * 3000) > limiter.reject(1, 0) // 2 > 300
+    limiter = FairShareLimiter(requests_max=100, bytes_max=1000)
+    assert [limiter.reject(1, 500) for _ in range(3)] == [125, 250, 375]
+
+
+def test_rejected_request_above_size_limit_counts_as_one_full_queue() -> None:
+    limiter = FairShareLimiter(requests_max=100, bytes_max=1000)
+    assert limiter.take(1, 1, 40_000)
+    assert limiter.reject(1, 40_000) == 500
 
 
 def test_replies_for_closed_connection_are_ignored() -> None:
