@@ -11,12 +11,13 @@ from collections.abc import Iterator
 
 from kvorum_server.config import KIB, Config
 from kvorum_server.consensus.core import LOG_OVERRUN
+from kvorum_server.consensus.log import entry_bytes
 from kvorum_server.multigroup.group_requests import FOLLOW_UPS_MAX
 from kvorum_server.replica.replica import Replica
 from tests.simulator.checks.checkers import require
 
 ENTRY_SLACK_BYTES = 4 * KIB
-"""A log may exceed its limit by one entry, and no simulated entry is larger than this."""
+"""A log may exceed its limit by one entry, and few simulated entries are larger than this."""
 
 
 def queues(replica: Replica, config: Config) -> Iterator[tuple[str, int, int]]:
@@ -33,8 +34,12 @@ def queues(replica: Replica, config: Config) -> Iterator[tuple[str, int, int]]:
     # accepts whole messages.
     uncommitted_max = min(config.log_inflight_bytes_max, config.log_bytes_max)
     log_bytes_max = LOG_OVERRUN * config.log_bytes_max + uncommitted_max
-    log_bytes_max += config.append_bytes_max + ENTRY_SLACK_BYTES
-    yield "bytes of uncompacted log", replica.consensus.log_bytes, log_bytes_max
+    log_bytes_max += config.append_bytes_max
+    log, slack = replica.consensus.log, ENTRY_SLACK_BYTES
+    if log.bytes > log_bytes_max + slack:
+        # Search for a larger entry only now, because this check runs after every turn.
+        slack = max(map(entry_bytes, log.entries(log.first_index, log.last_index)))
+    yield "bytes of uncompacted log", log.bytes, log_bytes_max + slack
 
 
 def check_limits(name: str, replica: Replica, config: Config) -> None:
