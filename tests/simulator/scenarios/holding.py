@@ -186,6 +186,8 @@ class Holding:
         """Pause the writes as a backup does. A scan replaces the copy, which the shell serves."""
         await asyncio.sleep(delay)
         async with process.client(timeout=TIMEOUT) as kv:
+            # The client may know only an absent node, which can return after the lock's timeout.
+            await kv._caller.connect("backup", None)
             process.note("starts a backup")
             self._cluster.count("backup")
             while len(self._tags) > 1:
