@@ -26,7 +26,7 @@ list of ``Applied``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Get, Item, Query, Result
@@ -186,7 +186,7 @@ class Replay:
         if number[0]:
             self._results[number] = encoded
         if isinstance(operation, Expire):
-            operation = self.clock.over(operation, entry.stamp)
+            operation = self._first_step(self.clock.over(operation, entry.stamp))
         executed, outcome = outcome_of(operation, result)
         before = self.model
         self.model, expected = before.apply(executed)
@@ -197,6 +197,20 @@ class Replay:
                 entry.index, entry.term, *number, operation, executed, outcome, before, self.model
             ),
         )
+
+    def _first_step(self, expiry: Expire) -> Expire:
+        """Return `expiry` without the leases that the command leaves to a later one.
+
+        A sweep lifts the limit on the keys of one lease, but the command still stops at the first
+        further lease that does not fit into ``range_keys_max``.
+        """
+        keys_max = keys_left = self.config.range_keys_max
+        for position, name in enumerate(expiry.leases):
+            keys = len(self.model.keys_under(name))
+            if keys_left < min(keys_max, keys):
+                return replace(expiry, leases=expiry.leases[:position])
+            keys_left = max(0, keys_left - keys)
+        return expiry
 
     def _record(self, entry: Entry, one: Applied) -> None:
         self.clock.executed(entry, one.executed, one.outcome, one.before, one.after)

@@ -134,6 +134,19 @@ def test_expiry_command_ends_only_overdue_leases() -> None:
     assert replayed.model.leases == ()
 
 
+@pytest.mark.parametrize("level", [1, OVERDUE_KEYS_LEVEL])
+def test_expiry_command_leaves_lease_beyond_key_limit(level: int) -> None:
+    steps = log(
+        (0, Grant(5, 100)),
+        (0, Grant(6, 100)),
+        *((0, Put(key, b"1", lease=lease)) for key, lease in ((b"a", 5), (b"b", 5), (b"c", 6))),
+        (100, [5, 6]),
+    )
+    entries = [replace(entry, level=level) for entry in steps]
+    replayed = replay(1, Config(range_keys_max=2), entries, {})
+    assert [item.key for item in replayed.model.items] == [b"c"]
+
+
 def test_private_lease_ended_in_its_own_entry_is_not_confused_with_another() -> None:
     """One entry puts a key with a TTL, which creates a lease, and then moves the key to lease 5.
 
