@@ -21,7 +21,7 @@ pytestmark = pytest.mark.timeout(600)
 
 REGRESSION_SEEDS = {
     "general_swarm": (821211, 821971),
-    "paxos": (950522, 950746, 961062, 7700902),
+    "paxos": (822582, 950522, 950746, 961062, 7700902),
     "regional_network": (960173,),
     "slow_commit_points": (810143,),
 }

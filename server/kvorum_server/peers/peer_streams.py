@@ -240,8 +240,8 @@ class PeerStreams:
         """The addresses of members that have moved, as learned in handshakes. They override the
         stored ones. No two entries have the same address.
         """
-        self._first_members: list[Contact] = []
-        """The addresses of the cluster's other members at the time this node joined. They are used
+        self._reported_members: list[Contact] = []
+        """The addresses of the cluster's other members, as a peer last reported them. They are used
         until this node has received the catalog, because the members that created the cluster may
         have been removed long ago.
         """
@@ -264,7 +264,7 @@ class PeerStreams:
         own = self._member.introduction()
         contacts = self._member.contacts(len(self._streams))
         if not own.members:
-            contacts = [*contacts, *self._first_members]
+            contacts = [*contacts, *self._reported_members]
         if own.bootstrap is None:
             # The address of a replaced member usually leads to this node. The handshake would
             # fail, which stops a node whose bootstrap record is not durable yet.
@@ -655,12 +655,13 @@ class PeerStreams:
                     "the peer sent an invalid bootstrap record (the cluster's initial members and "
                     f"settings): {problem}"
                 )
-            self._first_members = [
-                Contact(member.address, member.name, member.identity)
-                for member in members
-                if member.identity != own.identity and member.address != own.address
-            ]
+            self._reported_members = _other_members(own, members)
             self._post(Bootstrapped(bootstrap))
+        elif own.bootstrap is not None and members and not own.members:
+            # This node has no catalog yet, and may have forgotten the list in a restart. It must be
+            # able to dial the catalog's leader, which may have a wrong address for it.
+            self._reported_members = _other_members(own, members)
+            self.refresh()
 
     def end(self, stream: PeerStream, error: BaseException | None) -> StreamDecision:
         """Unregister a stream that has ended, possibly with `error`. Return the status and reason
@@ -698,6 +699,14 @@ class PeerStreams:
         if identity in self._reported and identity not in self._streams:
             self._reported.discard(identity)
             self._post(PeerDisconnected(identity))
+
+
+def _other_members(own: LocalNode, members: Sequence[InitialMember]) -> list[Contact]:
+    return [
+        Contact(member.address, member.name, member.identity)
+        for member in members
+        if member.identity != own.identity and member.address != own.address
+    ]
 
 
 def _is_misrouted(contact: Contact, hello: PeerHello) -> bool:

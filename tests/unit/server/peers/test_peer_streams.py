@@ -143,6 +143,17 @@ def test_new_node_dials_current_members() -> None:
     assert node.dialled == ["n2:7400", "n7:7400"]
 
 
+@pytest.mark.parametrize("has_catalog", [False, True])
+def test_restarted_node_dials_reported_members_only_without_catalog(has_catalog) -> None:
+    node = Node()
+    known = (Contact("n2:7400", "n2", 2),) if has_catalog else ()
+    node.myself = dataclasses.replace(node.myself, members=known)
+    stream = node.streams.begin(node.streams.accept(hello("n2", 2)).peer)
+    members = [InitialMember(identity=7, name="n7", address="n7:7400")]
+    stream.receive(PeerFrame(bootstrap=CLUSTER, members=members).SerializeToString())
+    assert ("n7:7400" in node.dialled) is not has_catalog
+
+
 @pytest.mark.parametrize("is_initial", [False, True])
 @pytest.mark.parametrize(
     "replaced",
