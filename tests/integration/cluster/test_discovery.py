@@ -114,16 +114,15 @@ async def test_client_follows_dns_changes_and_survives_dns_failures(
     endpoint = f"srv://{names.address}/{SERVICE}"
     async with AsyncClient(endpoint, timeout=30.0) as kv:
         await kv.put("k", "v")
+        directory = kv._caller.dispatcher.directory
         names.rows[SERVICE, "SRV"] = []
 
-        async def is_queried_again() -> bool:
-            before = names.asked[SERVICE, "SRV"]
-            await kv.get("k")
-            return names.asked[SERVICE, "SRV"] > before
+        async def has_empty_answer() -> bool:
+            await kv.get("k")  # starts the lookup, but does not wait for it
+            return directory.names.describe() == [f"{endpoint} has no SRV records"]
 
-        await eventually(is_queried_again, "DNS is queried after the TTL has expired")
-        assert first in await kv.endpoints(), "an empty answer is ignored"
-        directory = kv._caller.dispatcher.directory
+        await eventually(has_empty_answer, "DNS is queried after the TTL has expired")
+        assert list(directory.names.priorities()) == [first], "an empty answer is ignored"
         names.name_nodes(second)
 
         async def has_moved() -> bool:
