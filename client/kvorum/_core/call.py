@@ -111,6 +111,7 @@ class Call:
         self.timeout = timeout
         self.carriers: tuple[Link, ...] = ()
         self.sent_at = 0.0
+        """The time of the latest attempt, or 0 if the call is queued as a new one."""
         self.queued = False
         """Whether the call is in a queue of its route."""
         self.attempts = 0

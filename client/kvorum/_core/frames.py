@@ -36,8 +36,8 @@ def next_frame(
 ) -> bytes | None:
     """Remove calls from `route`, and return them as a frame for `link`, or None if none is ready.
 
-    `prepare` encodes a write, or returns False if the write must wait. That write and those behind
-    it in its queue then stay queued, but reads are still sent.
+    `prepare` encodes a write, or returns False if the write must wait. Reads and encoded writes are
+    then still sent.
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:
@@ -118,8 +118,14 @@ def _take_commands(
         if not call.encoded:
             # Check the head of the queue again: `prepare` may have put a request to open a client
             # session in front of the write.
-            if not prepare(call, now) and waiting[0] is call:
-                break
+            if prepare(call, now) or waiting[0] is not call:
+                continue
+            if not call.sent_at:
+                break  # no encoded write is behind it, because retries are queued at the front
+            # This retry may wait for another one behind it, which holds the session's window or
+            # opens the session. Queue it like a new write, so that it is skipped only once.
+            call.sent_at = 0.0
+            waiting.append(waiting.popleft())
             continue
         size += len(call.encoded)
         # The first write is taken whatever its size.

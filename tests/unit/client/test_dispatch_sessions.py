@@ -85,6 +85,37 @@ def test_window_limits_writes_in_flight() -> None:
     assert len(setup.flush()) == 2
 
 
+def test_write_that_waits_for_the_window_does_not_block_the_write_that_holds_it() -> None:
+    setup = Setup()
+    for number in range(4096):
+        setup.put(str(number))
+    oldest, second, *_ = setup.start()
+    setup.answer(oldest, error_result(wire.BUSY))
+    setup.answer(second, error_result(wire.LOCKED))  # its retry needs a new sequence number
+    setup.now += 0.1
+    (retry,) = setup.pass_time(0.001)
+    assert retry.message == oldest.message
+    setup.answer(retry, done())
+    (retry,) = setup.flush()
+    assert (submission_of(retry).put.key, submission_of(retry).sequence) == (b"1", 4097)
+
+
+def test_write_that_waits_for_a_session_does_not_block_its_opening() -> None:
+    setup = Setup()
+    setup.put("a")
+    setup.put("b")
+    first, second = setup.start()
+    setup.answer(first, error_result(wire.SESSION_EXPIRED))
+    (opening,) = setup.flush()
+    setup.answer(opening, error_result(wire.BUSY))
+    setup.now += 0.1
+    setup.dispatcher.tick(setup.now)
+    setup.answer(second, error_result(wire.SESSION_EXPIRED))
+    (opening,) = setup.flush()
+    setup.answer(opening, SESSION)
+    assert {submission_of(request).put.key for request in setup.flush()} == {b"a", b"b"}
+
+
 def test_abandoning_oldest_call_advances_window() -> None:
     setup = Setup()
     setup.put("a")
