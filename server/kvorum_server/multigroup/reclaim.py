@@ -124,6 +124,8 @@ class Reclaims:
                 # and `when_durable` below needs a write to wait for.
                 outbox.records.append(StateLost(replica.group, replica.replica))
             replica.lose_state(outbox)
+            # A received snapshot that does not fit on the disk would block every flush.
+            self._activate(replica).transfers.abandon()
             outbox.when_durable.append(partial(self._engine.drop, replica.space))
         self.has_work = bool(self._batches or self._must_rewrite or self._results)
         return self._run is not None or bool(self._requests)

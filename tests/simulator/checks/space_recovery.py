@@ -46,7 +46,16 @@ class _Recovery:
             lambda one: one.machine.status().compacted_revision >= revision,
         )
         self._crash_sometimes()
+        # A rebuild that is in progress may install a snapshot from before the deletes.
+        rebuilding = [node for node in self._nodes if _is_rebuilding(node)]
         self._reclaim({KEY_GROUP: revision})
+        if rebuilding:
+            self._wait(
+                "a rebuild does not end",
+                lambda: not any(_is_rebuilding(one) and _has_space(one) for one in rebuilding),
+            )
+            if not all(map(_has_space, rebuilding)):
+                self._reclaim({KEY_GROUP: revision})
         self._wait(
             "a node has no space after the reclaim", lambda: all(map(_has_space, self._nodes))
         )
@@ -128,6 +137,10 @@ class _Recovery:
 def _has_ballast(replica: Replica) -> bool:
     ballast = DELETE.delete_range
     return any(replica.machine._versions.scan(ballast.key, ballast.range_end, values=False))
+
+
+def _is_rebuilding(node: Node) -> bool:
+    return node.core.manager.replicas[KEY_GROUP].consensus.rebuilding
 
 
 def _has_space(node: Node) -> bool:
