@@ -20,6 +20,7 @@ from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 pytestmark = pytest.mark.timeout(600)
 
 REGRESSION_SEEDS = {
+    "busy_changes": (831983,),
     "general_swarm": (821211, 821971),
     "paxos": (822582, 950522, 950746, 961062, 7700902),
     "regional_network": (960173,),

@@ -316,11 +316,15 @@ class Directory:
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Make the next usable replica after `link` the target of `route`, if there is one."""
+        """Make the next usable replica other than `link` the target of `route`, if there is one."""
         links = list(self._links.values())
-        after = links.index(link) + 1
-        for other in links[after:] + links[: after - 1]:
+        # Continue at the cursor, not after `link`. If the next replica is down, the route returns
+        # to `link`, and would never reach the replicas behind that one.
+        for step in range(len(links)):
+            position = (route.cursor + step) % len(links)
+            other = links[position]
             usable = other.state is LinkState.READY or other.dialable(now)
-            if usable and self.may_hold(route.group, other.address):
+            if other is not link and usable and self.may_hold(route.group, other.address):
+                route.cursor = position + 1
                 route.set_target(other, now, trusted=True)
                 return

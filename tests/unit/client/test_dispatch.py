@@ -396,6 +396,23 @@ def test_too_stale_read_is_retried_on_other_replica() -> None:
     assert outcome.done()
 
 
+def test_stale_read_reaches_the_replica_behind_a_dead_one() -> None:
+    setup = Setup()
+    setup.get(stale=True, timeout=60)
+    (request,) = setup.connect()
+    setup.answer(request, error_result(wire.TOO_STALE))
+    setup.flush()
+    setup.pass_time(0.05)
+    assert setup.dialled == ["n2:1"]
+    setup.break_link(setup.dialled.pop())
+    (request,) = setup.flush()
+    assert request.address == "n1:1"
+    setup.now += 5  # n2 may be dialled again
+    setup.answer(request, error_result(wire.TOO_STALE))
+    setup.pass_time(0.05)
+    assert setup.dialled == ["n3:1"]
+
+
 @pytest.mark.parametrize("stale", [False, True], ids=["a leader", "any replica"])
 def test_call_fails_over_only_after_repeated_busy_errors(
     stale: bool,
