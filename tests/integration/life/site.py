@@ -148,6 +148,14 @@ class Site:
         file = self.directory / "nightly.kvb"
         file.unlink(missing_ok=True)
         await self.sh(Section("backup.md", "Save a backup").command("backup save"))
+
+        # Until the catalog has the time, it is lost with the disk of the node that served it.
+        async def is_recorded() -> bool:
+            status = await kv.cluster_status()
+            return all(one.backup_at for node in status.nodes for one in node.groups if one.group)
+
+        async with self.client() as kv:
+            await eventually(is_recorded, "all nodes know of a backup")
         return file
 
     async def resume(self, between: tuple[Progress, Progress] | None = None) -> None:
