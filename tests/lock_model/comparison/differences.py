@@ -137,6 +137,23 @@ def loss_is_reported(difference):
     return difference.version == "0.5.0" and is_lost and is_reported and was_reported
 
 
+def lost_reports_a_break(difference):
+    """In 0.5.0, `lost` stays clear if only a release reveals that the lock was broken."""
+    is_set = difference.step.action == "lost" and difference.new.value is True
+    is_changed = difference.version == "0.5.0" and difference.is_as_in_other_release
+    return is_set and is_changed and difference.follows("break") and difference.follows("release")
+
+
+def lost_is_cleared_by_an_acquisition(difference):
+    """In 0.6.0, `lost` can report an earlier loss, although the lock has been acquired again."""
+    is_clear = difference.step.action == "lost" and difference.new.value is False
+    actions = [step.action for step in difference.script.steps]
+    changes = [action for action in actions if action in (*ACQUISITIONS, "break", "expire")]
+    is_reacquired = difference.was_taken() and changes[-1] in ACQUISITIONS
+    is_lost = difference.follows("break", "expire")
+    return difference.version == "0.6.0" and is_clear and is_lost and is_reacquired
+
+
 def statement_is_not_exited_in_place_of_an_entry(difference):
     """In 0.6.0, the exit of a `with` statement ends a manual entry that was made inside it."""
     is_exit = difference.version == "0.6.0" and difference.step.action in ("exit", "close")
@@ -255,6 +272,8 @@ ACCEPTED = (
     exit_ends_only_its_own_hold,
     exit_keeps_the_hold_of_another_actor,
     loss_is_reported,
+    lost_reports_a_break,
+    lost_is_cleared_by_an_acquisition,
     statement_is_not_exited_in_place_of_an_entry,
     decorator_shares_its_object,
     ambiguous_call_is_reported,
