@@ -316,7 +316,12 @@ class Scenario:
         if self._faults.was_leader_clock_set or self._history.has_outage(start_us, time_us):
             return start_us, end_us
         if name == "users":
-            return earlier[-1].shown_us if earlier else 0, time_us + COMMIT_US
+            # If the previous save has expired or is damaged, only the next base has users.
+            shown_us = earlier[-1].shown_us if earlier else 0
+            may_lack_save = shown_us < self._kept_us or self._faults.has_damage
+            has_base = any(time_us <= at <= end_us for at in self._store.times("bases"))
+            last_us = end_us if may_lack_save and has_base else time_us + COMMIT_US
+            return shown_us, last_us
         return time_us, end_us
 
     def _check_lease_fields(self, what, lease):
@@ -355,7 +360,13 @@ class Scenario:
         assert is_ambiguous or not is_listed, f"{what}, although inspect lists it: {error}"
         may_recur = is_ambiguous and self._faults.was_leader_clock_set
         is_expired = time_us < self._kept_us and (isinstance(error, NotCovered) or may_recur)
-        assert is_expired or self._faults.excuses(error, time_us), f"{what} needlessly: {error}"
+        # If the oldest save is dated ahead, its expired predecessors may have had any earlier time.
+        may_be_expired = may_recur and any(
+            save.created_us < self._kept_us and time_us < save.shown_us
+            for save in self._store.saves()
+        )
+        is_excused = is_expired or may_be_expired or self._faults.excuses(error, time_us)
+        assert is_excused, f"{what} needlessly: {error}"
         cause = next(name for kind, name in CAUSES.items() if isinstance(error, kind))
         self._counts[f"restores: rejected, {cause}"] += 1
 

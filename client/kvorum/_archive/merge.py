@@ -6,7 +6,7 @@
 import sqlite3
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import groupby
 from pathlib import Path
@@ -148,26 +148,36 @@ class Merge:
             log_times[group] = min(max(from_before, from_after), end.log_time)
         return log_times
 
-    def _previous_log_times(self) -> dict[int, int]:
-        """Return the log times of the segment that `target` continues, if that is readable."""
+    def _previous(self) -> SegmentHeader | None:
+        """Return the segment that `target` continues, if that is readable."""
         if not self.target.previous:
-            return {}
+            return None
         segment = self.archive.first_readable([self.target.number - 1])
-        if segment is None:
+        return segment.header if segment else None
+
+    def _previous_log_times(self) -> dict[int, int]:
+        if (previous := self._previous()) is None:
             return {}
-        return {group: bounds.log_time for group, bounds in enumerate(segment.header.groups, 1)}
+        return {group: bounds.log_time for group, bounds in enumerate(previous.groups, 1)}
 
     def _header(self, header: BackupHeader, catalogs: Sequence[SegmentHeader]) -> BackupHeader:
         header.created_ms = self.time_us // 1000
+        last_saved = None
         for segment in catalogs:
             header.level = max(header.level, segment.catalog.level)
             header.settings.update(segment.catalog.settings)
             # Changes of users are not dated. Those in the target segment may be later than
             # `time_us`, and may be the mistake to undo, so they count only at the segment's end.
             if segment.number < self.target.number or self.time_us == segment.time_us:
-                header.ClearField("users")
-                if segment.catalog.HasField("users"):
-                    header.users.CopyFrom(segment.catalog.users)
+                last_saved = segment.catalog
+        # The base may have been saved after `time_us`, so its users are the last resort.
+        if last_saved is None and (previous := self._previous()) is not None:
+            with suppress(Damaged):  # the segments before the base may have expired
+                last_saved = self.archive.catalog(previous)
+        if last_saved is not None:
+            header.ClearField("users")
+            if last_saved.HasField("users"):
+                header.users.CopyFrom(last_saved.users)
         return header
 
     def _position(self, saved: BackupGroup, log_times: dict[int, int]) -> BackupGroup:

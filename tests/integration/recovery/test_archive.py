@@ -69,6 +69,19 @@ async def test_leases_and_users_are_those_of_the_time(site, follower):
     assert (list(header.users.users), b"long" in items, leases) == ([], False, {})
 
 
+async def test_users_are_not_those_of_a_later_base(site, follower):
+    await site.kv.add_user("ann", password="correct horse")
+    await site.write(follower, "1")
+    await follower.step()
+    before = now_us()
+    await site.kv.remove_user("ann")
+    await follower.renew_base()
+    await follower.step()
+    assert len(site.files("bases")) == 2
+    header, _, _ = site.state(before)
+    assert [user.name for user in header.users.users] == ["ann"]
+
+
 async def test_idle_cluster_adds_no_segment(site, follower):
     await follower.step()
     await (await site.follower()).step()

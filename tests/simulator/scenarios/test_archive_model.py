@@ -6,7 +6,7 @@ from tests.archive_model.mutants import MUTANTS
 from tests.archive_model.scenario import check_scenario, check_seed
 
 
-@pytest.mark.parametrize("seed", [*range(8), 94050, 95063])
+@pytest.mark.parametrize("seed", [*range(8), 80005, 80017, 80032, 94050, 95063])
 @pytest.mark.rotated(after=3)
 def test_restores_and_reverts_match_the_model(seed):
     check_seed(seed)
