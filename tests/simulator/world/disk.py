@@ -276,6 +276,11 @@ class SimulatedDisk:
         """The names of the existing files with a flipped bit."""
         return [name for name, node in self._names.items() if node.flipped]
 
+    @property
+    def is_durably_damaged(self) -> bool:
+        """Whether a file with a flipped bit exists, or can return after a power loss."""
+        return any(node.flipped for node in self._durable_names.values())
+
     def durable(self) -> dict[str, bytes]:
         """Return the durable contents of each file."""
         return {

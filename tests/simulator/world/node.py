@@ -271,6 +271,7 @@ class Node:
         """Whether durable data is corrupt or lost, even if that is not detected yet."""
         return (
             bool(self.disk.damaged)
+            or self.disk.is_durably_damaged
             or self.engine.is_corrupt
             or self.state_is_lost
             or self._state_is_corrupt
