@@ -21,7 +21,8 @@ pytestmark = pytest.mark.timeout(600)
 
 REGRESSION_SEEDS = {
     "busy_changes": (831983,),
-    "general_swarm": (821211, 821971),
+    "general_swarm": (821211, 821971, 840851),
+    "moving_partitions": (841233,),
     "paxos": (822582, 950522, 950746, 961062, 7700902),
     "regional_network": (960173,),
     "scarce_space+paxos": (830518, 830948),

@@ -24,6 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerFrame, PeerHello
 from kvorum_server.config import Config
@@ -382,9 +383,9 @@ class PeerStreams:
         except Removed as rejection:
             decision = self._reject(hello, "peer refused", REFUSED, rejection)
             # A notice in a hello identifies its sender, so that the removed node can trust it (see
-            # `_handle_removal_notice`). A dialler that sets no `expected_peer`, such as an older
-            # release, gets the reason with the stream's status.
-            if hello.expected_peer:
+            # `_handle_removal_notice`). Release 0.1, which sets no `expected_peer`, gets the reason
+            # with the stream's status. A contact from `--join` sets none either.
+            if hello.expected_peer or hello.supported_level > INITIAL_LEVEL:
                 return StreamDecision(hello, removal=decision.reason)
             return decision
         except HandshakeRejected as rejection:

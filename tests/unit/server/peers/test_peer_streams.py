@@ -4,6 +4,7 @@ import dataclasses
 
 import pytest
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame
 from kvorum_server.events import Bootstrapped, PeerConnected, PeerDisconnected
 from kvorum_server.peers.codec import MalformedFrame
@@ -105,6 +106,16 @@ def test_removal_notice_is_accepted_only_from_own_cluster(cluster: Bootstrap, st
     )
     assert handshake(removed, removed.others[0], member) == (False, False)
     assert bool(removed.expelled) is stops
+
+
+def test_removal_notice_reaches_a_node_that_dials_a_join_address() -> None:
+    removed, member = Node(), Node(name="n2", identity=2)
+    removed.others = [Contact(f"n{number}:7400", f"n{number}", number) for number in (2, 3, 4)]
+    removed.myself = dataclasses.replace(removed.myself, supported_level=FEATURE_LEVEL)
+    removed.streams.refresh()
+    member.myself = dataclasses.replace(member.myself, removed=frozenset({removed.myself.identity}))
+    assert handshake(removed, Contact("n2:7400"), member) == (False, False)
+    assert removed.expelled
 
 
 def test_removed_node_of_older_release_gets_stream_error() -> None:
