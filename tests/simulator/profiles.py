@@ -193,6 +193,11 @@ def half_replicated_entries(options: Options) -> Options:
     )
 
 
+def long_uncommitted_logs(options: Options) -> Options:
+    """Leave a deposed leader with a longer log than its successors have."""
+    return replace(half_replicated_entries(options), clients=4, in_flight=8)
+
+
 def power_losses(options: Options) -> Options:
     """Make every crash lose unsynced data, and make syncs slow."""
     return replace(
@@ -648,6 +653,7 @@ PROFILES = (
     slow_first_commits,
     quick_successions,
     half_replicated_entries,
+    long_uncommitted_logs,
     power_losses,
     quick_restarts,
     rolling_restarts,
