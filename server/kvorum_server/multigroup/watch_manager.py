@@ -335,7 +335,10 @@ class WatchManager:
             return False
         replica.at(now)
         if replica.is_current(lag_ms_max):
-            self._fresh_at[group] = now
+            # Measure from the proof, because the contact may have been lost before this check. A
+            # leader is current even without a recent proof.
+            has_proof = replica.is_fresh(lag_ms_max)
+            self._fresh_at[group] = replica.consensus.fresh_at if has_proof else now
             return False
         # This limit normally equals the option `watch_silence_ms_max`.
         return elapsed > 2 * lag_ms_max

@@ -55,6 +55,11 @@ def test_requests_rejected_for_lack_of_space_for_ids_do_not_count() -> None:
     assert not outcome.failure, outcome.details
 
 
+def test_watch_leaves_follower_that_is_cut_off_before_the_leader_hands_over() -> None:
+    outcome = run_one(850295, scenario="one-way cut")
+    assert not outcome.failure, outcome.details
+
+
 @pytest.mark.rotated
 def test_address_of_node_that_its_peers_reject_leads_to_a_member() -> None:
     outcome = run_one(940335, scenario="accounts")

@@ -299,17 +299,19 @@ def test_removed_replica_ends_its_watches() -> None:
     assert machine.ended[1, 1].code == wire.WRONG_GROUP
 
 
-def test_isolated_replica_ends_its_watches() -> None:
+@pytest.mark.parametrize("tenths", range(10))
+def test_isolated_replica_ends_its_watches_within_the_limit(tenths: int) -> None:
     cluster = Trio(make=WatchedMachine)
     cluster.elect(cluster.machines[0])
     follower = cluster.machines[1]
     assert isinstance(follower, WatchedMachine)
     follower.watch(1, b"k")
     ticks = CONFIG.watch_silence_ms_max // CONFIG.tick_ms
-    cluster.tick(3 * ticks)
+    # The replica checks its state periodically, so vary the time of the cut within that period.
+    cluster.tick(3 * ticks + tenths * ticks // 20)
     assert not follower.ended
     cluster.cut_off = {follower.identity}
-    follower.tick(2 * ticks)
+    follower.tick(ticks)
     assert follower.ended[1, 1].code == wire.TOO_STALE
     assert follower.replica.machine._versions.recent is None
 
