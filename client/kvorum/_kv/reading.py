@@ -65,7 +65,8 @@ class ReadMethods(ClientBase):
 
         Raises:
             Compacted: `revision` has been compacted.
-            FutureRevision: `revision` does not exist yet.
+            FutureRevision: `revision` does not exist yet. With `max_staleness`, the read first
+                waits until its deadline for a replica to reach `revision`.
             TooStale: No reachable replica satisfies `max_staleness`.
 
         Example::

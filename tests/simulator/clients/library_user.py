@@ -160,9 +160,9 @@ class LibraryUser:
 
     # --- Calls ---
 
-    def _timeout(self, process: Process) -> float:
+    def _timeout(self, process: Process, *, must_succeed: bool = True) -> float:
         usual = self._timeout_seconds * self.generator.uniform(0.3, 2)
-        return LONG_TIMEOUT_SECONDS if process.faults_stopped else usual
+        return LONG_TIMEOUT_SECONDS if process.faults_stopped and must_succeed else usual
 
     async def _command(self, process: Process, operation: Operation) -> Result:
         batch = CommandBatch(submissions=[submission_of(operation)])
@@ -191,7 +191,12 @@ class LibraryUser:
         decoder = Decoder(query.WhichOneof("query") or "", _identity)
         caller = self.kv._caller
         route = caller.dispatcher.route(KEY_GROUP, any_replica=staleness is not None)
-        response = caller.query(route, query, decoder, self._timeout(process))
+        # A stale read cannot distinguish a future revision from a lagging replica, so it waits for
+        # the revision until its deadline.
+        revision = query.get.revision or query.range.revision
+        may_wait = staleness is not None and revision > self.context.workload.newest_revision
+        timeout = self._timeout(process, must_succeed=not may_wait)
+        response = caller.query(route, query, decoder, timeout)
         operation = operation_of_query(query)
         return await self._await_outcome(
             process, operation, process.now, response, None, staleness, reverse=reverse

@@ -60,6 +60,11 @@ def test_watch_leaves_follower_that_is_cut_off_before_the_leader_hands_over() ->
     assert not outcome.failure, outcome.details
 
 
+def test_run_ends_although_its_last_stale_read_waits_for_a_future_revision() -> None:
+    outcome = run_one(860355, scenario="all states unreadable")
+    assert not outcome.failure, outcome.details
+
+
 @pytest.mark.rotated
 def test_address_of_node_that_its_peers_reject_leads_to_a_member() -> None:
     outcome = run_one(940335, scenario="accounts")
