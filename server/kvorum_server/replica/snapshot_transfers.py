@@ -117,7 +117,7 @@ class SnapshotTransfers:
         """
         replica = self._replica
         assert len(self._overlay) == 0
-        for target in sorted(self._wanted):
+        for target in self._take_ready_targets():
             self.catch_ups.snapshot_started(target)
             self._senders[target] = SnapshotSender(
                 transfer=self._new_transfer(),
@@ -126,7 +126,6 @@ class SnapshotTransfers:
                 space=replica.space,
                 config=self._config,
             )
-        self._wanted.clear()
         for target, sender in self._senders.items():
             for _ in range(CHUNKS_PER_TURN):
                 if not sender.can_produce or self._budget <= 0:
@@ -134,6 +133,21 @@ class SnapshotTransfers:
                 chunk = sender.next_chunk(replica.consensus.term)
                 self._budget -= size_of(chunk.rows)
                 replica.send(target, chunk, outbox)
+
+    def _take_ready_targets(self) -> list[ReplicaId]:
+        """Remove and return the scheduled followers that have reported free disk space.
+
+        A follower with a full disk ignores chunks. A snapshot that waited for it would still have
+        the rows that were deleted to make space, and would fill its disk again.
+        """
+        if not self._wanted:
+            return []
+        status = self._replica.consensus.status()
+        removed = self._wanted - status.matched.keys()
+        ready = self._wanted & status.replicas_with_space
+        self._wanted -= removed | ready
+        self.rebuilding -= removed
+        return sorted(ready)
 
     def needed_from(self) -> int | None:
         """Return the lowest index after which a follower needs entries, among the followers that

@@ -220,6 +220,37 @@ def test_full_node_does_not_catch_up_until_space_is_free(retention: int) -> None
     assert behind.value(b"29") == b"v"
 
 
+def test_snapshot_for_full_follower_is_taken_once_it_has_space() -> None:
+    cluster = trio(
+        dataclasses.replace(
+            RESERVED, checkpoint_entries=5, log_tail_entries=0, log_retention_bytes=0
+        )
+    )
+    leader, behind, other = cluster.machines
+    cluster.cut_off = {behind.identity}
+    for number in range(30):
+        leader.propose(put(b"%d" % number))
+        cluster.tick()
+    cluster.cut_off = set()
+    behind.free_bytes = other.free_bytes = 0  # no quorum has space, so the leader needs `behind`
+    cluster.tick(20)
+    leader.propose(delete(b"29"))
+    cluster.tick(10)
+    assert leader.value(b"29") is None
+    deleted_at, indexes = leader.replica.applied[0], set()
+
+    def record(sent: list[Sent]) -> list[Sent]:
+        messages = [envelope.message for _, _, envelope in sent if envelope.group == GROUP]
+        indexes.update(one.meta.index for one in messages if isinstance(one, SnapshotChunk))
+        return sent
+
+    cluster.message_filter = record
+    behind.free_bytes = PLENTY_BYTES
+    cluster.tick(30)
+    assert behind.value(b"28") == b"v"
+    assert min(indexes) >= deleted_at
+
+
 def test_small_log_disk_stops_and_resumes_writes_beside_a_large_state_disk() -> None:
     machine = alone(RESERVED)
     machine.log_free_bytes, machine.log_volume_bytes = 999, 2000
