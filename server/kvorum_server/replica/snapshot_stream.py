@@ -82,6 +82,10 @@ class SnapshotSender:
         return self._rows is None and not self._unacknowledged
 
     @property
+    def has_progress(self) -> bool:
+        return self._acknowledged_bytes > 0
+
+    @property
     def timeout_ticks(self) -> int:
         """The ticks without progress after which this transfer fails."""
         extra_ticks = self._acknowledged_bytes // BYTES_PER_EXTRA_TICK

@@ -333,11 +333,15 @@ class SnapshotTransfers:
             self._refill_budget()
             # A transfer is complete when the follower acknowledges the snapshot's last log index.
             self._finish_installed_transfers()
+            full = self._replica.consensus.status().full_replicas
             for target, sender in list(self._senders.items()):
                 self.catch_ups.snapshot_continues(target, sender.timeout_ticks)
+                # A snapshot must not wait for a full disk (see `_take_ready_targets`). A transfer
+                # with progress continues, because a flush may free enough space for the rest.
+                is_waiting = target in full and not sender.has_progress
                 # After a timeout, the leader probes the follower again and sends a new snapshot if
                 # necessary.
-                if not sender.tick():
+                if is_waiting or not sender.tick():
                     self._give_up(target)
         self.catch_ups.tick(is_over_budget=self._replica.disk_space.retains_too_much)
         receiver = self.receiver

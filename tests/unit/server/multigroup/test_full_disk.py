@@ -220,7 +220,8 @@ def test_full_node_does_not_catch_up_until_space_is_free(retention: int) -> None
     assert behind.value(b"29") == b"v"
 
 
-def test_snapshot_for_full_follower_is_taken_once_it_has_space() -> None:
+@pytest.mark.parametrize("has_started", [False, True])
+def test_snapshot_for_full_follower_is_taken_once_it_has_space(has_started: bool) -> None:
     cluster = trio(
         dataclasses.replace(
             RESERVED, checkpoint_entries=5, log_tail_entries=0, log_retention_bytes=0
@@ -232,6 +233,12 @@ def test_snapshot_for_full_follower_is_taken_once_it_has_space() -> None:
         leader.propose(put(b"%d" % number))
         cluster.tick()
     cluster.cut_off = set()
+    if has_started:
+        cluster.message_filter = lambda sent: [
+            one for one in sent if not isinstance(one[2].message, SnapshotChunk)
+        ]
+        cluster.tick(10)
+        assert leader.replica.transfers.is_sending
     behind.free_bytes = other.free_bytes = 0  # no quorum has space, so the leader needs `behind`
     cluster.tick(20)
     leader.propose(delete(b"29"))
