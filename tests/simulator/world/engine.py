@@ -105,7 +105,9 @@ class SimulatedEngine(MemoryEngine):
         "_fallback_state",
         "_flushed",
         "_garbage_bytes",
+        "_is_holding",
         "_randomness",
+        "_reserve_bytes",
         "_row_seconds",
         "_unflushed",
         "_unflushed_bytes",
@@ -121,6 +123,7 @@ class SimulatedEngine(MemoryEngine):
         self._batches: list[dict[bytes, bytes | None]] = []
         self._flushed = 0
         self._disk: SimulatedDisk | None = None
+        self._reserve_bytes, self._is_holding = 0, False
         self._durable_bytes = self._garbage_bytes = self._unflushed_bytes = 0
         self._unflushed: dict[bytes, int] = {}
         """The size of the newest unflushed version of each row."""
@@ -210,6 +213,8 @@ class SimulatedEngine(MemoryEngine):
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows` atomically. They are guaranteed to be durable only after a flush."""
+        if self._disk is not None:
+            self._adjust(self._disk.free_bytes(), _size(rows))
         super().write(rows)
         self.waited += len(rows) * self._row_seconds
         if self._corrupt:
@@ -245,9 +250,10 @@ class SimulatedEngine(MemoryEngine):
 
     # --- Disk space ---
 
-    def mount(self, disk: SimulatedDisk) -> None:
+    def mount(self, disk: SimulatedDisk, reserve_bytes: int = 0) -> None:
         """Keep the files on `disk`, in place of those of any other engine."""
         self._disk = disk
+        self._reserve_bytes, self._is_holding = reserve_bytes, False
         self._use_disk()
 
     def data_size(self) -> DataSize:
@@ -263,11 +269,24 @@ class SimulatedEngine(MemoryEngine):
 
     def usable_bytes(self, free_bytes: int) -> int:
         """See ``Engine``."""
-        return max(0, free_bytes - self._unflushed_bytes - self._durable_bytes // REWRITE_STEPS)
+        return self._adjust(free_bytes, 0)
+
+    def _adjust(self, free_bytes: int, incoming_bytes: int) -> int:
+        """Return the usable space after writing `incoming_bytes`. Below the reserve, flush the
+        earlier rows and hold the later ones, as the real engine does (``storage/space_guard.py``).
+        """
+        unflushed = self._unflushed_bytes + incoming_bytes
+        usable = max(0, free_bytes - 2 * unflushed - self._durable_bytes // REWRITE_STEPS)
+        must_hold = usable < self._reserve_bytes
+        if must_hold and not self._is_holding and self.fits(self.start_flush()):
+            self.flush()
+        self._is_holding = must_hold
+        return usable
 
     def can_flush(self, free_bytes: int) -> bool:
-        """See ``Engine``."""
-        return self._unflushed_bytes <= free_bytes
+        """See ``Engine``. Held rows need a margin of twice their size for a later rewrite."""
+        margin = 2 * self._unflushed_bytes if self._is_holding else 0
+        return self._unflushed_bytes + margin <= free_bytes
 
     def fits(self, flush_position: int) -> bool:
         """Return whether the disk has space for the flush that returned `flush_position`."""

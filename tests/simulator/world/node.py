@@ -151,7 +151,7 @@ class Node:
         require(not is_damaged, f"{self.name} started with a corrupt log and did not detect it")
         require(not self.disk.damaged, f"{self.name} kept a corrupt retained segment")
         self.manager = self._make_host(recovered)
-        self.engine.mount(self.disk)
+        self.engine.mount(self.disk, self.config.disk_reserve_bytes)
         self.engine.charge_writes(self.world.options.row_time / SECOND, self.manager._overlay)
         config = replace(
             self.config,

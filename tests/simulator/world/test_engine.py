@@ -152,6 +152,17 @@ def test_deleted_rows_use_disk_space_until_a_rewrite() -> None:
     assert disk.free_bytes() == 150
 
 
+def test_rows_below_the_reserve_are_held_until_a_rewrite_fits_after_their_flush() -> None:
+    disk, engine = SimulatedDisk(random.Random(1), 400), SimulatedEngine(random.Random(1))
+    engine.mount(disk, reserve_bytes=200)
+    engine.write({b"a": bytes(9)})
+    assert disk.free_bytes() == 400
+    engine.write({b"b": bytes(99)})
+    assert disk.free_bytes() == 390
+    assert not engine.can_flush(299)
+    assert engine.can_flush(300)
+
+
 def test_clock_with_charged_writes_counts_each_row_once_from_the_overlay_on() -> None:
     engine = SimulatedEngine(random.Random(1))
     overlay = Overlay(engine)
