@@ -2,8 +2,9 @@
 
 While members join, leave, drain and fail, no partition may have fewer voters than the replication
 factor. After all faults are repaired, each partition must have exactly the voters of its placement,
-led by the first one, with as few as possible in one zone. Equivalent nodes may differ by at most
-one replica and one leadership. With zones and weights, the ring must have nothing left to move.
+led by the first one unless that is on probation, with as few as possible in one zone. Equivalent
+nodes may differ by at most one replica and one leadership. With zones and weights, the ring must
+have nothing left to move.
 """
 
 import itertools
@@ -16,6 +17,7 @@ from kvorum_server.placement.roster import Roster
 from kvorum_server.types import Configuration, EntryKind, NodeId
 from tests.simulator.checks.checkers import require
 from tests.simulator.world.cluster import Cluster
+from tests.simulator.world.node import Node
 
 
 def check_replicas(cluster: Cluster) -> None:
@@ -49,9 +51,23 @@ def describe_imbalance(cluster: Cluster) -> str:
         if not roster.is_spread:
             return ""
         leader = cluster.node_of(roster.preferred_leader(group))
-        if leader.manager is None or not leader.manager.replicas[group].is_leader:
+        leads = leader.manager is not None and leader.manager.replicas[group].is_leader
+        if not leads and not _is_on_probation(leader, group, cluster):
             return f"group {group} is not led by {leader.name}"
     return _describe_uneven_load(roster, cluster)
+
+
+def _is_on_probation(node: Node, group: int, cluster: Cluster) -> bool:
+    """Return whether the leader of `group` avoids `node`, whose disk was slow repeatedly.
+
+    With some options, ordinary syncs count as slow, so this can outlast the faults indefinitely.
+    """
+    for holder in cluster.holders(group):
+        if holder.manager is not None and holder.manager.replicas[group].is_leader:
+            fitness = holder.manager.fitness
+            probation = fitness._probations.get(node.identity)
+            return probation is not None and probation.is_active(fitness._ticks)
+    return False
 
 
 def _describe_uneven_load(roster: Roster, cluster: Cluster) -> str:
