@@ -59,7 +59,8 @@ VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/te
     decorators.py executors.py release_in_block.py tokens.py) \
   tests/integration/coordination/test_transaction_threads.py
 
-WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
+CORES     := $(shell getconf _NPROCESSORS_ONLN)
+WORKERS   ?= $(shell echo $$((2 * $(CORES))))
 ARGS      ?=
 CONSENSUS ?=
 SEEDS     ?= 200
@@ -195,9 +196,10 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 	@$(if $(core_is_current),,$(core_hint))
 	@$(if $(core_is_current),PYTHONPATH="$(CURDIR)/$(COMPILED)") $(BIN)/kvorum up $(if $(CONSENSUS),--consensus $(CONSENSUS)) $(ARGS)
 
+# The additional worker uses the CPU while another one waits for a cluster.
 .PHONY: test
 test: $(INSTALLED) ## Run the quick tests of each main mechanism (ARGS="-k name", or other paths)
-	@$(PYTEST) --numprocesses auto -m "not slow" --override-ini testpaths="$(strip $(QUICK_TESTS) $(MORE_TESTS))" $(ARGS)
+	@$(PYTEST) --numprocesses $$(($(CORES) + 1)) -m "not slow" --override-ini testpaths="$(strip $(QUICK_TESTS) $(MORE_TESTS))" $(ARGS)
 
 .PHONY: test-all
 test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)
