@@ -53,7 +53,9 @@ def allocated_bytes() -> int:
     return malloc.uordblks + malloc.hblkhd + BLOCK_BYTES * sys.getallocatedblocks()
 
 
-def leaked_bytes(call: Callable[[], object], settle: Callable[[], None] = lambda: None) -> int:
+def leaked_bytes(
+    call: Callable[[], object], settle: Callable[[], None] = lambda: None, calls: int = CALLS
+) -> int:
     """Return the bytes that each `call` loses. `settle` runs before each measurement.
 
     Caches and other threads make some rounds grow, but only a leak makes all of them grow.
@@ -63,10 +65,10 @@ def leaked_bytes(call: Callable[[], object], settle: Callable[[], None] = lambda
     try:
         for _ in range(ROUNDS_MAX):
             before = allocated_bytes()
-            for _ in range(CALLS):
+            for _ in range(calls):
                 call()
             settle()
-            growths.append((allocated_bytes() - before) // CALLS)
+            growths.append((allocated_bytes() - before) // calls)
             if sum(growth < BLOCK_BYTES // 2 for growth in growths) == 2:
                 return 0
     finally:
@@ -146,9 +148,11 @@ def test_engine_write_does_not_leak(tmp_path: Path) -> None:
             engine.flush()
             engine.compact(lambda: 100 * GIB)
 
-        assert (
-            leaked_bytes(lambda: engine.write({bytes(9): bytes(99), bytes(8): None}), settle) == 0
-        )
+        def write() -> None:
+            engine.write({bytes(9): bytes(99), bytes(8): None})
+
+        # `settle` alone can allocate 10 KB, which must stay small compared to one block per call.
+        assert leaked_bytes(write, settle, calls=2000) == 0
 
 
 def test_failed_engine_write_does_not_leak(tmp_path: Path) -> None:
