@@ -32,7 +32,7 @@ async def test_compare_and_set_sets_keeps_and_removes_the_ttl(kv):
     await kv.compare_and_set("a", "2", expected="1", keep_ttl=True)
     assert await ttl_of(kv, "a") == 3600
     await kv.compare_and_set("a", "3", expected="2", keep_ttl=False)
-    await kv.compare_and_set("a", "4", expected="3")  # no ttl is lost, so there is no warning
+    await kv.compare_and_set("a", "4", expected="3")
     assert await ttl_of(kv, "a") is None
     async with kv.lease() as lease:
         await kv.compare_and_set("a", "5", expected="4", lease=lease)
@@ -43,11 +43,26 @@ async def test_compare_and_set_sets_keeps_and_removes_the_ttl(kv):
 
 
 @pytest.mark.parametrize("by_value", [False, True])
-async def test_compare_and_set_warns_when_it_removes_a_ttl(kv, by_value):
+async def test_compare_and_set_keeps_the_ttl_by_default(kv, by_value):
     await kv.put("a", "1", ttl=HOUR)
-    with pytest.warns(UserWarning, match="keep_ttl=True") as caught:
-        await kv.compare_and_set("a", "2", expected="1" if by_value else await kv.get("a"))
-    assert (caught[0].filename, await ttl_of(kv, "a")) == (__file__, None)
+    await kv.compare_and_set("a", "2", expected="1" if by_value else await kv.get("a"))
+    assert ((await kv.get("a")).text, await ttl_of(kv, "a")) == ("2", 3600)
+    await kv.compare_and_set("a", "3", expected="2", ttl=60)
+    assert await ttl_of(kv, "a") == 60
+
+
+async def test_transaction_keeps_the_ttl_only_of_a_key_that_it_has_read(kv):
+    keys = ("read", "scanned", "unread", "permanent")
+    for key in keys:
+        await kv.put(key, "1", ttl=HOUR)
+    async with kv.typed(TEXT).transaction() as t:
+        await t.get_many(["read", "permanent"])
+        async for item in t.scan(prefix="scanned"):
+            t.put(item.key, "2")
+        t.put("read", "2")
+        t.put("unread", "2")
+        t.put("permanent", "2", keep_ttl=False)
+    assert [await ttl_of(kv, key) for key in keys] == [3600, 3600, None, None]
 
 
 async def test_increment_applies_its_ttl_only_to_a_new_key(kv):
@@ -136,8 +151,6 @@ def test_warnings_of_the_blocking_client_point_to_each_call(cluster):
         Client(cluster.endpoints) as kv,
         warnings.catch_warnings(record=True, action="default") as caught,
     ):
-        kv.put("a", "1", ttl=HOUR)
-        kv.typed(TEXT).compare_and_set("a", "2", expected=kv.get("a"))
         kv.view("a")
         kv.delete_range(prefix="")
         kv.delete_range(prefix="")
@@ -146,7 +159,7 @@ def test_warnings_of_the_blocking_client_point_to_each_call(cluster):
         with pytest.raises(UserWarning, match="everything=True"):
             kv.delete_range(prefix="")
         assert kv.count() == 1
-    assert [one.filename for one in caught if one.category is UserWarning] == [__file__] * 4
+    assert [one.filename for one in caught if one.category is UserWarning] == [__file__] * 3
 
 
 async def test_view_of_one_key_and_of_an_open_range(kv):

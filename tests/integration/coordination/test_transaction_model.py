@@ -12,7 +12,6 @@ import os
 import random
 import signal
 import threading
-import warnings
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -103,7 +102,9 @@ class Execution:
         self.reads: list[tuple[bytes, bytes | None]] = []
         self.writes: dict[bytes, bytes | None] = {}
         self.expiring: set[bytes] = set()
-        self.removes_ttl = False
+        """The keys that this attempt has read with a TTL."""
+        self.stored_ttls = {key for key, ttl in program.ttls.items() if ttl}
+        self.removed_ttls: set[bytes] = set()
         self.raised: Exception | None = None
         self.limit: Exception | None = None
 
@@ -170,7 +171,8 @@ class Execution:
             case "put":
                 t.put(key, value)
                 self.writes[key] = value
-                self.removes_ttl |= key in self.expiring
+                if key not in self.expiring:
+                    self.removed_ttls.add(key)
             case "keep_ttl":
                 t.put(key, value, keep_ttl=True)
                 self.writes[key] = value
@@ -178,9 +180,11 @@ class Execution:
                 t.delete(key)
                 self.writes[key] = None
                 self.expiring.discard(key)
+                self.removed_ttls.add(key)
             case "rival" if self.attempts <= self.program.contended_attempts:
                 self.rival.put(key, value)
                 self.stored[key] = value
+                self.stored_ttls.discard(key)
 
     def end(self, t) -> None:
         match self.program.ending:
@@ -220,6 +224,7 @@ class Execution:
         if self.limit is not None:
             return  # a limit fires only once, and `check` reports that it was swallowed
         self.reads, self.writes, self.expiring, self.raised = [], {}, set(), None
+        self.removed_ttls = set()
         for number, (kind, key) in enumerate(self.program.steps):
             await self.step(t, kind, key, b"%d.%d" % (self.attempts, number))
         if self.program.outlasts_timeout:
@@ -281,6 +286,8 @@ class Execution:
             assert found in (committed, self.stored)
         else:
             assert found == (committed if error is None else self.stored)
+            ttls = self.stored_ttls - self.removed_ttls if error is None else self.stored_ttls
+            assert {one.key for one in self.rival.scan() if one.lease} == ttls
 
 
 @pytest.fixture(scope="module")
@@ -304,8 +311,7 @@ def test_generated_transaction_agrees_with_model(own_cluster, seed):
         assert asyncio.all_tasks() == {asyncio.current_task()}
 
     descriptors = len(list(Path("/dev/fd").iterdir()))
-    with own_cluster.client(**options) as rival, warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", UserWarning)
+    with own_cluster.client(**options) as rival:
         for key, ttl in program.ttls.items():
             rival.put(key, "initial", ttl=ttl)
         execution = Execution(program, own_cluster.nodes[0], rival)
@@ -315,6 +321,4 @@ def test_generated_transaction_agrees_with_model(own_cluster, seed):
         else:
             asyncio.run(run_with_async_client())
         rival.delete_range(KEYS[0], "e")
-    warned = {(one.filename, "keep_ttl=True" in str(one.message)) for one in caught}
-    assert warned == ({(__file__, True)} if execution.removes_ttl else set()), "wrong warnings"
     assert len(list(Path("/dev/fd").iterdir())) <= descriptors

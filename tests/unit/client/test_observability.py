@@ -144,11 +144,10 @@ async def test_clients_of_cli_and_node_record_no_spans(
 
 async def test_warning_of_traced_method_points_to_application(address: str) -> None:
     async with AsyncClient(address) as kv:
-        await kv.put("key", "old", ttl=60)
-        with pytest.warns(UserWarning, match="pass ") as caught:  # noqa: PT031
-            await kv.compare_and_set("key", "new", expected="old")
-            await kv.delete_range(prefix="")
-    assert [warning.filename for warning in caught] == [__file__] * 2
+        async with kv.lock("job"):
+            with pytest.warns(UserWarning, match="already holds") as caught:
+                await kv.lock("job").acquire(timeout=0.01)
+    assert [warning.filename for warning in caught] == [__file__]
 
 
 @pytest.mark.parametrize(
