@@ -3,6 +3,7 @@
 ``certificate_names`` describes how certificates identify nodes and users.
 """
 
+import codecs
 import os
 import ssl
 import time
@@ -240,7 +241,8 @@ def _state(files: TlsFiles) -> list[tuple[int, int, int]]:
 def _read(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
-            return file.read()
+            # Python's `ssl` skips a byte order mark, but gRPC does not.
+            return file.read().replace(codecs.BOM_UTF8, b"")
     except OSError as error:
         raise TlsError(f"cannot read {path}: {error.strerror}") from None
 

@@ -3,9 +3,9 @@
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
-from kvorum_proto.net.certificate_names import Names, names_in, node_host
+from kvorum_proto.net.certificate_names import names_in, node_host
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, Stream, StreamBroken, TlsNotSupported
@@ -82,14 +82,19 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
 
     def check(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
         try:
-            names = _own_certificate_names(client, server)
+            certificate = _own_certificate(client, server)
         except ssl.SSLError as error:
             raise TlsError(
                 f"other nodes would reject {config.tls_certificate} when verifying it against "
                 f"{config.tls_ca}: {reason_of(error)}; if this is not the file that you "
                 "configured, unset the environment variable KVORUM_TLS_CERTIFICATE"
             ) from None
-        if names.node != config.name:
+        if names_in(certificate).node != config.name:
+            if ("DNS", node_host(config.name)) in certificate.get("subjectAltName", ()):
+                raise TlsError(
+                    f"{config.tls_certificate} has the DNS names of several nodes, but only the "
+                    f"first one identifies a node; create a certificate for {config.name} alone"
+                )
             raise TlsError(
                 f"{config.tls_certificate} is not the certificate of {config.name}: it needs the "
                 f"DNS name {node_host(config.name)}; set tls_certificate to this node's "
@@ -103,8 +108,8 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
         raise ConfigError(str(error)) from None
 
 
-def _own_certificate_names(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Names:
-    """Return the names in this node's certificate, as other nodes see them.
+def _own_certificate(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Mapping[str, Any]:
+    """Return this node's certificate, as other nodes see it.
 
     The node performs an in-memory handshake with itself, and raises SSLError if that fails.
     """
@@ -119,4 +124,4 @@ def _own_certificate_names(dialling: ssl.SSLContext, dialled: ssl.SSLContext) ->
                 waiting.remove(end)
             except ssl.SSLWantReadError:
                 continue
-    return names_in(client.getpeercert())
+    return client.getpeercert() or {}

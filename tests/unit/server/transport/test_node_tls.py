@@ -78,3 +78,8 @@ def test_without_the_options_there_is_no_tls() -> None:
 def test_incompatible_tls_options_are_rejected(flags: list[str], message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         load(flags, {})
+
+
+def test_certificate_of_two_nodes_is_rejected_with_that_reason(tmp_path: Path) -> None:
+    files = Authority(tmp_path).node("n1", ["n2.node.kvorum.internal"])
+    assert "has the DNS names of several nodes" in startup_error(files)
