@@ -208,13 +208,13 @@ def make_user(
     now: datetime | None = None,
 ) -> IssuedCertificate:
     fits = 0 < len(name.encode(errors="replace")) <= USER_NAME_BYTES_MAX
-    if not fits or not name.isprintable() or name.strip() != name or ":" in name:
+    if not fits or not name.isprintable() or name.strip() != name:
         raise Stop(
             Exit.USAGE,
             f"{name!r} is not a valid user name: use 1 to {USER_NAME_BYTES_MAX} bytes, without "
-            "colons or leading or trailing spaces",
+            "leading or trailing spaces",
         )
-    files = _leaf_files(directory, name.replace("/", "_"), force=force)
+    files = _leaf_files(directory, re.sub("[/:]", "_", name), force=force)
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
     return _make(files, name, usages, None, days=days, force=force, now=now)
 

@@ -331,7 +331,7 @@ def cluster(context: click.Context) -> None:
     cls=Command,
     examples="""
     kvorum cluster level
-    kvorum cluster level 8
+    kvorum cluster level 9
     """,
 )
 @click.argument("level", type=Number(1), required=False)

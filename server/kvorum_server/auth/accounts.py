@@ -23,7 +23,12 @@ from kvorum_proto.command_pb2 import (
     Submission,
     User,
 )
-from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL, REMOVED_NAMES_LEVEL, USERS_LEVEL
+from kvorum_proto.levels import (
+    COLON_NAMES_LEVEL,
+    MONOTONIC_VERSIONS_LEVEL,
+    REMOVED_NAMES_LEVEL,
+    USERS_LEVEL,
+)
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import TO_THE_END
@@ -126,13 +131,13 @@ class AccountTable:
         """Apply an account command from the log entry at `index`, at the feature level `level`."""
         match submission.WhichOneof("command"):
             case "add_user":
-                self._add_user(submission.add_user, index)
+                self._add_user(submission.add_user, index, level)
             case "set_password":
                 self._set_password(submission.set_password, index, level)
             case "remove_user":
                 self._remove_user(submission.remove_user, level)
             case "add_role":
-                self._add_role(submission.add_role.name)
+                self._add_role(submission.add_role.name, level)
             case "remove_role":
                 self._remove_role(submission.remove_role.name)
             case "change_role":
@@ -149,13 +154,13 @@ class AccountTable:
                 raise AssertionError(f"{arm} is not an account command")
         self.state = _changed(self.state, version=index)
 
-    def _add_user(self, command: AddUser, index: int) -> None:
+    def _add_user(self, command: AddUser, index: int, level: int) -> None:
         known = self.users.get(command.name)
         if known is not None:
             if known.password == command.password and set(known.roles) == set(command.roles):
                 return  # the command is a retry
             raise CatalogRejection(f"user {command.name!r} already exists")
-        check_name("user", command.name)
+        check_name("user", command.name, level)
         if len(self.users) >= USERS_MAX:
             raise CatalogRejection(f"there are {USERS_MAX} users already; remove one first")
         for role in command.roles:
@@ -167,6 +172,7 @@ class AccountTable:
             password_version=index,
         )
         if command.HasField("password"):
+            _check_password_user(command.name)
             check_password(command.password)
             user.password.CopyFrom(command.password)
         self.state = _changed(self.state, last_number=user.number)
@@ -190,6 +196,7 @@ class AccountTable:
         user = _copy(self._user(command.name))
         user.ClearField("password")
         if command.HasField("password"):
+            _check_password_user(command.name)
             check_password(command.password)
             user.password.CopyFrom(command.password)
         # The version must change, so that old tokens become invalid. The index alone does not
@@ -198,10 +205,10 @@ class AccountTable:
         user.password_version = max(index, lowest)
         self.users = {**self.users, user.name: user}
 
-    def _add_role(self, name: str) -> None:
+    def _add_role(self, name: str, level: int) -> None:
         if name in self.roles:
             return  # the command may be a retry
-        check_name("role", name)
+        check_name("role", name, level)
         if len(self.roles) >= ROLES_MAX:
             raise CatalogRejection(f"there are {ROLES_MAX} roles already; remove one first")
         self.roles = {**self.roles, name: Role(name=name)}
@@ -296,17 +303,26 @@ class AccountTable:
         )
 
 
-def check_name(kind: str, name: str) -> None:
+def check_name(kind: str, name: str, level: int) -> None:
     """Raise CatalogRejection unless a user or role name is safe in a certificate, an HTTP header
     and a log line.
 
-    >>> check_name("user", "ann@example.org")
+    >>> check_name("user", "system:ann@example.org", COLON_NAMES_LEVEL)
     """
+    colons = "" if level >= COLON_NAMES_LEVEL else "colons or "
     fits = 0 < len(name.encode()) <= NAME_BYTES_MAX
-    if not fits or not name.isprintable() or name.strip() != name or ":" in name:
+    if not fits or not name.isprintable() or name.strip() != name or (colons and ":" in name):
         raise CatalogRejection(
             f"{name!r} is not a valid {kind} name: use 1 to {NAME_BYTES_MAX} bytes of printable "
-            "characters, without colons or leading or trailing spaces"
+            f"characters, without {colons}leading or trailing spaces"
+        )
+
+
+def _check_password_user(name: str) -> None:
+    if ":" in name:
+        raise CatalogRejection(
+            f"the user {name!r} cannot have a password, because HTTP's Basic authentication ends "
+            "a name at its first colon; use a certificate, or a name without colons"
         )
 
 

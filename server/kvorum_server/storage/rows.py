@@ -15,11 +15,17 @@ import struct
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kvorum_proto.levels import FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_5_LEVEL, LARGE_VALUES_LEVEL
+from kvorum_proto.levels import (
+    FORMAT_3_LEVEL,
+    FORMAT_4_LEVEL,
+    FORMAT_5_LEVEL,
+    FORMAT_6_LEVEL,
+    LARGE_VALUES_LEVEL,
+)
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
-ROWS_FORMAT: Final = 5
+ROWS_FORMAT: Final = 6
 """Incremented whenever the meaning of a row changes. See ``tests/scripts/mvcc/rows.txt``."""
 
 # The next four constants name rows of `Table.META`.
@@ -98,11 +104,13 @@ def rows_format(level: int) -> int:
     """Return the row format of the feature `level`. The format is stored, so that an older release
     rejects rows that it would misread.
 
-    >>> rows_format(4), rows_format(5), rows_format(6), rows_format(7), rows_format(8)
-    (1, 2, 3, 4, 5)
+    >>> [rows_format(level) for level in range(4, 10)]
+    [1, 2, 3, 4, 5, 6]
     """
     # An older release also rejects log entries of a newer feature level, but that check misses
     # entries that are already applied or that arrive as part of a snapshot.
+    if level >= FORMAT_6_LEVEL:
+        return 6
     if level >= FORMAT_5_LEVEL:
         return 5
     if level >= FORMAT_4_LEVEL:

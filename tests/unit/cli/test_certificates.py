@@ -184,7 +184,7 @@ def test_intermediate_ca_can_sign(tmp_path: Path) -> None:
         (["node", "x-"], Exit.USAGE, "'x-' is not a valid node name"),
         (["node", "ca", "--force"], Exit.USAGE, "the file of the CA"),
         (["client", "CA", "--force"], Exit.USAGE, "the file of the CA"),
-        (["client", "ann:x"], Exit.USAGE, "is not a valid user name"),
+        (["client", " ann"], Exit.USAGE, "is not a valid user name"),
         (["node", "n1", "--host", "db1:7400"], Exit.USAGE, "omit the port"),
         (["node", "n1", "--host", "db1,db2"], Exit.USAGE, "repeat --host for each host"),
         (["node", "n1", "--host", "10.0.0.300"], Exit.USAGE, "is not a valid host name or address"),
