@@ -24,6 +24,7 @@ FROM python:${PYTHON}-slim
 RUN groupadd --system --gid 10001 kvorum \
     && useradd --system --uid 10001 --gid kvorum --home-dir /var/lib/kvorum --create-home kvorum
 COPY --from=installed /opt/kvorum /opt/kvorum
+# A node on this address needs a TLS certificate, or the option --insecure.
 ENV PATH=/opt/kvorum/bin:$PATH \
     KVORUM_DATA=/var/lib/kvorum/data \
     KVORUM_LISTEN=0.0.0.0:7400

@@ -164,6 +164,11 @@ class Config:
         "How to treat plaintext connections: refused, or accepted during a rolling migration to "
         "TLS.",
     )
+    insecure: bool = _option(
+        False,
+        "Allow a node without TLS to listen beyond loopback. Any client that reaches it can read "
+        "and change all keys.",
+    )
 
     token_lifetime_ms: int = _option(
         3_600_000, "Lifetime of the token that a password login at this node returns.", 5000

@@ -17,10 +17,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from kvorum_proto.agreement import PROTOCOLS
 from kvorum_proto.files.user_files import decode_text, expand_home
+from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.text.amounts import amount_of, parse_amount, unit_of
 from kvorum_proto.text.stray_characters import variable_warnings
 from kvorum_server.config import Config, ConfigError
@@ -54,6 +55,7 @@ CLIENT_VARIABLES = frozenset(
         "KVORUM_NAMESPACE",
         "KVORUM_PASSWORD",
         "KVORUM_PASSWORD_FILE",
+        "KVORUM_TLS",
         "KVORUM_TOKEN",
         "KVORUM_TRANSPORT",
         "KVORUM_USER",
@@ -174,6 +176,7 @@ def load(
     try:
         config = Config(**values)  # type: ignore[arg-type]  # each value has its field's type
         _check_cluster_options(config)
+        _check_listeners(config)
     except ConfigError as error:
         raise ConfigError(_with_origins(str(error), given)) from None
     if config.audit_prefixes and not config.audit_log:
@@ -196,6 +199,8 @@ def default_of(name: str) -> str:
     ('64MiB', '10min', 'n1')
     """
     default = _OPTIONS[name].default
+    if isinstance(default, bool):
+        return str(default).lower()
     return amount_of(name, default) if isinstance(default, int) else str(default)
 
 
@@ -310,6 +315,8 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
 
     Environment variables in paths are not expanded.
     """
+    if _OPTIONS[name].type is bool:
+        return _boolean(name, given)
     if _OPTIONS[name].type is int:
         try:
             return parse_amount(name, str(given.value), _OPTIONS[name].metadata["minimum"])
@@ -340,6 +347,26 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
                 f"{given.origin} is {given.value!r}, which is invalid: {error}"
             ) from None
     return given.value
+
+
+def _boolean(name: str, given: _RawValue) -> bool:
+    text = str(given.value).lower()
+    if text not in ("true", "1", "false", "0"):
+        raise given.invalid(f"the option {name} must be true or false")
+    return text in ("true", "1")
+
+
+def _check_listeners(config: Config) -> None:
+    if config.tls_certificate or config.insecure:
+        return
+    for name in ("listen", "http_listen", "dns_listen"):
+        address = getattr(config, name)
+        if address and not is_loopback(address):
+            raise ConfigError(
+                f"{name} is {address}, which is not a loopback address, so the node would serve "
+                "any client on the network; set tls_certificate, tls_key and tls_ca, or on a "
+                f"trusted network pass --insecure or set {variable_of('insecure')}=true"
+            )
 
 
 def _check_cluster_options(config: Config) -> None:
@@ -399,13 +426,18 @@ def _parser() -> argparse.ArgumentParser:
     for name, option in _OPTIONS.items():
         if name in GROUPS:
             group = parser.add_argument_group(GROUPS[name])
-        group.add_argument(flag_of(name), metavar=_placeholder(name), help=_help(name, option))
+        bare: dict[str, Any] = {"nargs": "?", "const": "true"} if option.type is bool else {}
+        group.add_argument(
+            flag_of(name), metavar=_placeholder(name), help=_help(name, option), **bare
+        )
     return parser
 
 
 def _placeholder(name: str) -> str:
     if name in CHOICES:
         return "|".join(CHOICES[name])
+    if _OPTIONS[name].type is bool:
+        return "true|false"
     if _OPTIONS[name].type is int:
         return unit_of(name).upper()
     return "DIRECTORY" if _OPTIONS[name].type is Path else "TEXT"

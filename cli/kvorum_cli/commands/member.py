@@ -38,6 +38,7 @@ from kvorum_cli.views.table import (
     print_renderables,
 )
 from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
+from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.text.quoting import as_typed
 
 CONFIG_DIRECTORY = "/etc/kvorum"
@@ -427,13 +428,16 @@ def _print_start_command(
     ]
     join = as_typed(",".join(members))
     command = f"kvorum-server --name {as_typed(name)} --listen {as_typed(address)} --join {join}"
-    config = {"name": name, "listen": address, "join": ",".join(members)}
+    config: dict[str, str | bool] = {"name": name, "listen": address, "join": ",".join(members)}
     if any(tls_paths(settings()).values()):
         files = f"--tls-certificate {as_typed(name)}.pem --tls-key {as_typed(name)}.key"
         command += f" {files} --tls-ca ca.pem"
         config["tls_certificate"] = f"{CONFIG_DIRECTORY}/{name}.pem"
         config["tls_key"] = f"{CONFIG_DIRECTORY}/{name}.key"
         config["tls_ca"] = f"{CONFIG_DIRECTORY}/ca.pem"
+    elif not is_loopback(address):  # the cluster has no TLS, so the new node cannot require it
+        command += " --insecure"
+        config["insecure"] = True
     _print_result(
         {**fields, "start": command, "config": config},
         f"{name} may join; start it with an empty --data directory:\n  {command}",

@@ -13,12 +13,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from ipaddress import ip_address
 from typing import TypeVar
 
 from kvorum import AsyncClient, KvorumError
 from kvorum_cli.settings import ENDPOINTS_VARIABLE, Settings
-from kvorum_proto.net.endpoints import is_literal, split_address
+from kvorum_proto.net.endpoints import is_loopback
 
 T = TypeVar("T")
 
@@ -51,7 +50,7 @@ class ClusterEndpoints:
         self.learned = [
             address
             for address in members
-            if address not in self._typed and (self._is_direct or not _is_loopback(address))
+            if address not in self._typed and (self._is_direct or not is_loopback(address))
         ]
 
     async def refresh(self, client: AsyncClient) -> None:
@@ -92,8 +91,3 @@ class ClusterEndpoints:
 def _plain(address: str) -> str:
     host, _, port = address.rpartition(":")
     return f"127.0.0.1:{port}" if host == "localhost" else address
-
-
-def _is_loopback(address: str) -> bool:
-    host, _ = split_address(_plain(address)) or ("", 0)
-    return is_literal(host) and ip_address(host).is_loopback

@@ -155,6 +155,17 @@ def _of_security(nodes: list[NodeStatus]) -> Iterator[Problem]:
         elif has_tls and node.accepts_plaintext and not node.auth_enabled:
             text = f"{node.name} accepts plaintext connections, which need no certificate"
             yield Problem("warning", text, f"restart it with TLS and without tls_plain; {remedy}")
+        elif node.listens_beyond_loopback and not node.certificate_ends:
+            text = f"{node.name} listens beyond loopback without TLS, so its traffic is unencrypted"
+            yield Problem("warning", text, remedy)
+    is_exposed = any(node.listens_beyond_loopback for node in nodes)
+    if is_exposed and not any(node.auth_enabled for node in nodes):
+        yield Problem(
+            "warning",
+            "auth is disabled, so every client that can connect may read and change all keys and "
+            "remove nodes",
+            "see 'Enabling auth' in docs/operate/security.md",
+        )
     if any(node.auth_enabled and node.administrators == 1 for node in nodes):
         yield Problem(
             "note",

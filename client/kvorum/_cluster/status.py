@@ -167,6 +167,7 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         ca_begins=message.ca_begins,
         certificate_serial=message.certificate_serial,
         accepts_plaintext=message.accepts_plaintext,
+        listens_beyond_loopback=message.listens_beyond_loopback,
         etcd_tag=message.etcd_tag if message.HasField("etcd_tag") else None,
         storage_quota_bytes=message.storage_quota_bytes,
         storage_used_bytes=message.storage_used_bytes,

@@ -312,6 +312,8 @@ class NodeStatus:
     """The serial number of the node's TLS certificate, in hexadecimal."""
     accepts_plaintext: bool = False
     """Whether the node accepts connections without TLS."""
+    listens_beyond_loopback: bool = False
+    """Whether the node's `listen` address accepts connections from other machines."""
     auth_enabled: bool = False
     administrators: int = 0
     """The number of users who may manage users and roles (the capability `users`)."""

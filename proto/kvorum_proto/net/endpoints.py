@@ -150,6 +150,18 @@ def _checked(name: str, text: str) -> str:
     return name
 
 
+def is_loopback(address: str) -> bool:
+    """Return whether the host of `address` is ``localhost`` or a loopback IP address.
+
+    Other names are not resolved, because their addresses can change.
+
+    >>> [is_loopback(f"{host}:1") for host in ("localhost", "[::1]", "0.0.0.0", "db1")]
+    [True, True, False, False]
+    """
+    host, _ = split_address(address) or ("", 0)
+    return ip_address(host).is_loopback if is_literal(host) else host.lower() == "localhost"
+
+
 def is_literal(host: str) -> bool:
     try:
         ip_address(host)

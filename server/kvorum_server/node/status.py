@@ -18,6 +18,7 @@ from kvorum_proto.cluster_pb2 import (
     StatusRequest,
     StatusResponse,
 )
+from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.runtime.clock import boot_time
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of
 from kvorum_server.compilation import is_compiled
@@ -171,6 +172,7 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
     status.certificate_begins, status.certificate_ends = validity.begins, validity.ends
     status.ca_begins, status.ca_ends = validity.ca_begins, validity.ca_ends
     status.accepts_plaintext = node.config.accepts_plaintext
+    status.listens_beyond_loopback = not is_loopback(node.config.listen)
     status.etcd_tag = node.config.etcd_tag
     if catalog is not None:
         status.auth_enabled = catalog.accounts.enabled

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvorum import Membership
+from kvorum_proto.net.endpoints import is_loopback
 from tests.kit.cluster import (
     Cluster,
     Location,
@@ -51,7 +52,7 @@ async def newcomer(
     argv = command.split()
     members = argv[argv.index("--join") + 1]
     printed = f"kvorum-server --name {name} --listen {location.address} --join {members}"
-    assert command == printed
+    assert command == printed + ("" if is_loopback(location.address) else " --insecure")
     node = NodeProcess(name, location, directory, ["--join", members])
     cluster.nodes.append(node)
     node.start()

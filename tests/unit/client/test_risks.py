@@ -184,3 +184,12 @@ def test_short_undo_reach_of_a_leader_is_reported_with_the_needed_budget() -> No
     assert "only 12 hours instead of 7 days" in risk.text
     assert "about 7.5 GB per node: raise undo_bytes_max" in risk.remedy
     assert risks("leader", 84) == risks("follower", 12) == ()
+
+
+def test_node_beyond_loopback_is_reported_without_tls_or_auth() -> None:
+    tls = {"certificate_ends": 4e9, "ca_ends": 4e9, "listens_beyond_loopback": True}
+    plain, disabled = messages_of(healthy(1, listens_beyond_loopback=True, accepts_plaintext=True))
+    assert "n1 listens beyond loopback without TLS" in plain
+    assert "auth is disabled" in disabled
+    assert messages_of(healthy(1, **tls)) == [disabled]
+    assert messages_of(healthy(1, auth_enabled=True, administrators=2, **tls)) == []

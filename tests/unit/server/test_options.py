@@ -369,3 +369,26 @@ def test_audit_prefixes_without_audit_log_logs_a_warning(more: list[str], count:
 )
 def test_explicit_history_limit_also_limits_undo(arguments: str, hours: int) -> None:
     assert load(arguments.split(), {}).undo_age_ms == hours * 3_600_000
+
+
+@pytest.mark.parametrize("name", ["listen", "http_listen", "dns_listen"])
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "10.0.0.1", "db1", "localhost.example.org"])
+def test_listener_beyond_loopback_needs_tls_or_insecure(name: str, host: str) -> None:
+    flags = [flag_of(name), f"{host}:7401"]
+    assert f"{name} is {host}:7401, which is not a loopback address" in reason(flags)
+    assert "pass --insecure" in reason([*flags, "--insecure=false"], {"KVORUM_INSECURE": "true"})
+    assert load(["--insecure", *flags], {}).insecure
+    assert not load([*flags, "--tls-certificate=c", "--tls-key=k", "--tls-ca=a"], {}).insecure
+
+
+@pytest.mark.parametrize("host", ["127.0.0.2", "[::1]", "localhost"])
+def test_listener_on_loopback_needs_no_option(host: str) -> None:
+    assert load(["--listen", f"{host}:7400"], {}).listen == f"{host}:7400"
+
+
+def test_boolean_option_is_read_from_file_and_environment(tmp_path: Path) -> None:
+    file = write(tmp_path / "node.toml", "insecure = true\n")
+    assert load(["--config", file], {}).insecure
+    assert load([], {"KVORUM_INSECURE": "1"}).insecure
+    assert not load(["--config", file], {"KVORUM_INSECURE": "0"}).insecure
+    assert "must be true or false" in reason([], {"KVORUM_INSECURE": "no"})
