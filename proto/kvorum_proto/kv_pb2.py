@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from kvorum_proto import command_pb2 as kvorum__proto_dot_command__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvorum_proto/kv.proto\x12\tkvorum.v1\x1a\x1akvorum_proto/command.proto\"^\n\x0b\x43lientHello\x12\x14\n\x0cwire_version\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x0c\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x12\n\ncredential\x18\x04 \x01(\x0c\"H\n\x08Proposal\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12\x10\n\x08\x63ommands\x18\x03 \x01(\x0c\x12\x0e\n\x06urgent\x18\x04 \x01(\x08\"H\n\x07Inquiry\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12!\n\x07queries\x18\x03 \x03(\x0b\x32\x10.kvorum.v1.Query\"(\n\nWithdrawal\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\"\xaf\x01\n\x0b\x43lientFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ClientHello\x12&\n\tproposals\x18\x02 \x03(\x0b\x32\x13.kvorum.v1.Proposal\x12%\n\tinquiries\x18\x03 \x03(\x0b\x32\x12.kvorum.v1.Inquiry\x12*\n\x0bwithdrawals\x18\x04 \x03(\x0b\x32\x15.kvorum.v1.Withdrawal\"\xe0\x01\n\x0bServerHello\x12\x14\n\x0cwire_version\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x0c\x12\x0e\n\x06member\x18\x03 \x01(\x04\x12\x0c\n\x04name\x18\x04 \x01(\t\x12(\n\x05table\x18\x05 \x01(\x0b\x32\x19.kvorum.v1.PartitionTable\x12\x11\n\taddresses\x18\x06 \x03(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\x12\x11\n\tprincipal\x18\x08 \x01(\x04\x12\r\n\x05level\x18\t \x01(\r\x12\x19\n\x11request_bytes_max\x18\n \x01(\x04\"\x8b\x01\n\x07Replies\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12\"\n\x07results\x18\x03 \x03(\x0b\x32\x11.kvorum.v1.Result\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x10\n\x08log_time\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x03\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x04\"\x94\x01\n\x0bServerFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12#\n\x07replies\x18\x02 \x03(\x0b\x32\x12.kvorum.v1.Replies\x12\x15\n\rtable_version\x18\x03 \x01(\x04\x12\x12\n\ncluster_id\x18\x04 \x01(\x0c\x12\x0e\n\x06member\x18\x05 \x01(\x04\"\x7f\n\x0e\x45ncodedReplies\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12\x0f\n\x07results\x18\x03 \x03(\x0c\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x10\n\x08log_time\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x03\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x04\"\xa2\x01\n\x12\x45ncodedServerFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12*\n\x07replies\x18\x02 \x03(\x0b\x32\x19.kvorum.v1.EncodedReplies\x12\x15\n\rtable_version\x18\x03 \x01(\x04\x12\x12\n\ncluster_id\x18\x04 \x01(\x0c\x12\x0e\n\x06member\x18\x05 \x01(\x04\"e\n\tPartition\x12\r\n\x05group\x18\x01 \x01(\r\x12\x13\n\x0btoken_first\x18\x02 \x01(\x04\x12\x12\n\ntoken_last\x18\x03 \x01(\x04\x12\x0e\n\x06leader\x18\x04 \x01(\t\x12\x10\n\x08replicas\x18\x05 \x03(\t\"b\n\x0ePartitionTable\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12(\n\npartitions\x18\x02 \x03(\x0b\x32\x14.kvorum.v1.Partition\x12\x15\n\rcatalog_index\x18\x03 \x01(\x04\"\x81\x01\n\nWatchFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ClientHello\x12\'\n\x07\x63reated\x18\x02 \x03(\x0b\x32\x16.kvorum.v1.WatchCreate\x12\x11\n\tcancelled\x18\x03 \x03(\x03\x12\x10\n\x08progress\x18\x04 \x03(\r\"\xcf\x01\n\x0bWatchCreate\x12\r\n\x05watch\x18\x01 \x01(\x03\x12\r\n\x05group\x18\x02 \x01(\r\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x11\n\trange_end\x18\x04 \x01(\x0c\x12\x15\n\rfrom_revision\x18\x05 \x01(\x03\x12\x10\n\x08previous\x18\x06 \x01(\x08\x12\x14\n\x0cwithout_puts\x18\x07 \x01(\x08\x12\x17\n\x0fwithout_deletes\x18\x08 \x01(\x08\x12\x0e\n\x06origin\x18\t \x01(\t\x12\x1a\n\x12includes_compacted\x18\n \x01(\x08\"\xad\x01\n\x0cWatchedFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12&\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x16.kvorum.v1.WatchEvents\x12*\n\x08progress\x18\x03 \x03(\x0b\x32\x18.kvorum.v1.WatchProgress\x12\"\n\x05\x65nded\x18\x04 \x03(\x0b\x32\x13.kvorum.v1.WatchEnd\"C\n\x0bWatchEvents\x12\r\n\x05watch\x18\x01 \x01(\x03\x12%\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x15.kvorum.v1.WatchEvent\"N\n\nWatchEvent\x12\x1d\n\x04item\x18\x01 \x01(\x0b\x32\x0f.kvorum.v1.Item\x12!\n\x08previous\x18\x02 \x01(\x0b\x32\x0f.kvorum.v1.Item\"F\n\rWatchProgress\x12\r\n\x05group\x18\x01 \x01(\r\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12\x14\n\x0cnewest_watch\x18\x03 \x01(\x03\":\n\x08WatchEnd\x12\r\n\x05watch\x18\x01 \x01(\x03\x12\x1f\n\x05\x65rror\x18\x02 \x01(\x0b\x32\x10.kvorum.v1.Error\"3\n\x12\x45ncodedWatchEvents\x12\r\n\x05watch\x18\x01 \x01(\x03\x12\x0e\n\x06\x65vents\x18\x02 \x03(\x0c\"\x9c\x01\n\x13\x45ncodedWatchedFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12\x0e\n\x06\x65vents\x18\x02 \x03(\x0c\x12*\n\x08progress\x18\x03 \x03(\x0b\x32\x18.kvorum.v1.WatchProgress\x12\"\n\x05\x65nded\x18\x04 \x03(\x0b\x32\x13.kvorum.v1.WatchEnd2\xbb\x01\n\x02KV\x12=\n\x07Session\x12\x16.kvorum.v1.ClientFrame\x1a\x16.kvorum.v1.ServerFrame(\x01\x30\x01\x12\x39\n\x07\x45xecute\x12\x16.kvorum.v1.ClientFrame\x1a\x16.kvorum.v1.ServerFrame\x12;\n\x05Watch\x12\x15.kvorum.v1.WatchFrame\x1a\x17.kvorum.v1.WatchedFrame(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvorum_proto/kv.proto\x12\tkvorum.v1\x1a\x1akvorum_proto/command.proto\"^\n\x0b\x43lientHello\x12\x14\n\x0cwire_version\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x0c\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x12\n\ncredential\x18\x04 \x01(\x0c\"[\n\x08Proposal\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12\x10\n\x08\x63ommands\x18\x03 \x01(\x0c\x12\x0e\n\x06urgent\x18\x04 \x01(\x08\x12\x11\n\tdeadlines\x18\x05 \x03(\x01\"H\n\x07Inquiry\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12!\n\x07queries\x18\x03 \x03(\x0b\x32\x10.kvorum.v1.Query\"(\n\nWithdrawal\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\"\xaf\x01\n\x0b\x43lientFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ClientHello\x12&\n\tproposals\x18\x02 \x03(\x0b\x32\x13.kvorum.v1.Proposal\x12%\n\tinquiries\x18\x03 \x03(\x0b\x32\x12.kvorum.v1.Inquiry\x12*\n\x0bwithdrawals\x18\x04 \x03(\x0b\x32\x15.kvorum.v1.Withdrawal\"\xef\x01\n\x0bServerHello\x12\x14\n\x0cwire_version\x18\x01 \x01(\r\x12\x12\n\ncluster_id\x18\x02 \x01(\x0c\x12\x0e\n\x06member\x18\x03 \x01(\x04\x12\x0c\n\x04name\x18\x04 \x01(\t\x12(\n\x05table\x18\x05 \x01(\x0b\x32\x19.kvorum.v1.PartitionTable\x12\x11\n\taddresses\x18\x06 \x03(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\x12\x11\n\tprincipal\x18\x08 \x01(\x04\x12\r\n\x05level\x18\t \x01(\r\x12\x19\n\x11request_bytes_max\x18\n \x01(\x04\x12\r\n\x05\x63lock\x18\x0b \x01(\x01\"\x8b\x01\n\x07Replies\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12\"\n\x07results\x18\x03 \x03(\x0b\x32\x11.kvorum.v1.Result\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x10\n\x08log_time\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x03\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x04\"\xa3\x01\n\x0bServerFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12#\n\x07replies\x18\x02 \x03(\x0b\x32\x12.kvorum.v1.Replies\x12\x15\n\rtable_version\x18\x03 \x01(\x04\x12\x12\n\ncluster_id\x18\x04 \x01(\x0c\x12\x0e\n\x06member\x18\x05 \x01(\x04\x12\r\n\x05\x63lock\x18\x06 \x01(\x01\"\x7f\n\x0e\x45ncodedReplies\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0b\n\x03ids\x18\x02 \x03(\x04\x12\x0f\n\x07results\x18\x03 \x03(\x0c\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x10\n\x08log_time\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x03\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x04\"\xa2\x01\n\x12\x45ncodedServerFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12*\n\x07replies\x18\x02 \x03(\x0b\x32\x19.kvorum.v1.EncodedReplies\x12\x15\n\rtable_version\x18\x03 \x01(\x04\x12\x12\n\ncluster_id\x18\x04 \x01(\x0c\x12\x0e\n\x06member\x18\x05 \x01(\x04\"e\n\tPartition\x12\r\n\x05group\x18\x01 \x01(\r\x12\x13\n\x0btoken_first\x18\x02 \x01(\x04\x12\x12\n\ntoken_last\x18\x03 \x01(\x04\x12\x0e\n\x06leader\x18\x04 \x01(\t\x12\x10\n\x08replicas\x18\x05 \x03(\t\"b\n\x0ePartitionTable\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12(\n\npartitions\x18\x02 \x03(\x0b\x32\x14.kvorum.v1.Partition\x12\x15\n\rcatalog_index\x18\x03 \x01(\x04\"\x81\x01\n\nWatchFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ClientHello\x12\'\n\x07\x63reated\x18\x02 \x03(\x0b\x32\x16.kvorum.v1.WatchCreate\x12\x11\n\tcancelled\x18\x03 \x03(\x03\x12\x10\n\x08progress\x18\x04 \x03(\r\"\xcf\x01\n\x0bWatchCreate\x12\r\n\x05watch\x18\x01 \x01(\x03\x12\r\n\x05group\x18\x02 \x01(\r\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x11\n\trange_end\x18\x04 \x01(\x0c\x12\x15\n\rfrom_revision\x18\x05 \x01(\x03\x12\x10\n\x08previous\x18\x06 \x01(\x08\x12\x14\n\x0cwithout_puts\x18\x07 \x01(\x08\x12\x17\n\x0fwithout_deletes\x18\x08 \x01(\x08\x12\x0e\n\x06origin\x18\t \x01(\t\x12\x1a\n\x12includes_compacted\x18\n \x01(\x08\"\xad\x01\n\x0cWatchedFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12&\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x16.kvorum.v1.WatchEvents\x12*\n\x08progress\x18\x03 \x03(\x0b\x32\x18.kvorum.v1.WatchProgress\x12\"\n\x05\x65nded\x18\x04 \x03(\x0b\x32\x13.kvorum.v1.WatchEnd\"C\n\x0bWatchEvents\x12\r\n\x05watch\x18\x01 \x01(\x03\x12%\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x15.kvorum.v1.WatchEvent\"N\n\nWatchEvent\x12\x1d\n\x04item\x18\x01 \x01(\x0b\x32\x0f.kvorum.v1.Item\x12!\n\x08previous\x18\x02 \x01(\x0b\x32\x0f.kvorum.v1.Item\"F\n\rWatchProgress\x12\r\n\x05group\x18\x01 \x01(\r\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12\x14\n\x0cnewest_watch\x18\x03 \x01(\x03\":\n\x08WatchEnd\x12\r\n\x05watch\x18\x01 \x01(\x03\x12\x1f\n\x05\x65rror\x18\x02 \x01(\x0b\x32\x10.kvorum.v1.Error\"3\n\x12\x45ncodedWatchEvents\x12\r\n\x05watch\x18\x01 \x01(\x03\x12\x0e\n\x06\x65vents\x18\x02 \x03(\x0c\"\x9c\x01\n\x13\x45ncodedWatchedFrame\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x16.kvorum.v1.ServerHello\x12\x0e\n\x06\x65vents\x18\x02 \x03(\x0c\x12*\n\x08progress\x18\x03 \x03(\x0b\x32\x18.kvorum.v1.WatchProgress\x12\"\n\x05\x65nded\x18\x04 \x03(\x0b\x32\x13.kvorum.v1.WatchEnd2\xbb\x01\n\x02KV\x12=\n\x07Session\x12\x16.kvorum.v1.ClientFrame\x1a\x16.kvorum.v1.ServerFrame(\x01\x30\x01\x12\x39\n\x07\x45xecute\x12\x16.kvorum.v1.ClientFrame\x1a\x16.kvorum.v1.ServerFrame\x12;\n\x05Watch\x12\x15.kvorum.v1.WatchFrame\x1a\x17.kvorum.v1.WatchedFrame(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,45 +25,45 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_CLIENTHELLO']._serialized_start=64
   _globals['_CLIENTHELLO']._serialized_end=158
   _globals['_PROPOSAL']._serialized_start=160
-  _globals['_PROPOSAL']._serialized_end=232
-  _globals['_INQUIRY']._serialized_start=234
-  _globals['_INQUIRY']._serialized_end=306
-  _globals['_WITHDRAWAL']._serialized_start=308
-  _globals['_WITHDRAWAL']._serialized_end=348
-  _globals['_CLIENTFRAME']._serialized_start=351
-  _globals['_CLIENTFRAME']._serialized_end=526
-  _globals['_SERVERHELLO']._serialized_start=529
-  _globals['_SERVERHELLO']._serialized_end=753
-  _globals['_REPLIES']._serialized_start=756
-  _globals['_REPLIES']._serialized_end=895
-  _globals['_SERVERFRAME']._serialized_start=898
-  _globals['_SERVERFRAME']._serialized_end=1046
-  _globals['_ENCODEDREPLIES']._serialized_start=1048
-  _globals['_ENCODEDREPLIES']._serialized_end=1175
-  _globals['_ENCODEDSERVERFRAME']._serialized_start=1178
-  _globals['_ENCODEDSERVERFRAME']._serialized_end=1340
-  _globals['_PARTITION']._serialized_start=1342
-  _globals['_PARTITION']._serialized_end=1443
-  _globals['_PARTITIONTABLE']._serialized_start=1445
-  _globals['_PARTITIONTABLE']._serialized_end=1543
-  _globals['_WATCHFRAME']._serialized_start=1546
-  _globals['_WATCHFRAME']._serialized_end=1675
-  _globals['_WATCHCREATE']._serialized_start=1678
-  _globals['_WATCHCREATE']._serialized_end=1885
-  _globals['_WATCHEDFRAME']._serialized_start=1888
-  _globals['_WATCHEDFRAME']._serialized_end=2061
-  _globals['_WATCHEVENTS']._serialized_start=2063
-  _globals['_WATCHEVENTS']._serialized_end=2130
-  _globals['_WATCHEVENT']._serialized_start=2132
-  _globals['_WATCHEVENT']._serialized_end=2210
-  _globals['_WATCHPROGRESS']._serialized_start=2212
-  _globals['_WATCHPROGRESS']._serialized_end=2282
-  _globals['_WATCHEND']._serialized_start=2284
-  _globals['_WATCHEND']._serialized_end=2342
-  _globals['_ENCODEDWATCHEVENTS']._serialized_start=2344
-  _globals['_ENCODEDWATCHEVENTS']._serialized_end=2395
-  _globals['_ENCODEDWATCHEDFRAME']._serialized_start=2398
-  _globals['_ENCODEDWATCHEDFRAME']._serialized_end=2554
-  _globals['_KV']._serialized_start=2557
-  _globals['_KV']._serialized_end=2744
+  _globals['_PROPOSAL']._serialized_end=251
+  _globals['_INQUIRY']._serialized_start=253
+  _globals['_INQUIRY']._serialized_end=325
+  _globals['_WITHDRAWAL']._serialized_start=327
+  _globals['_WITHDRAWAL']._serialized_end=367
+  _globals['_CLIENTFRAME']._serialized_start=370
+  _globals['_CLIENTFRAME']._serialized_end=545
+  _globals['_SERVERHELLO']._serialized_start=548
+  _globals['_SERVERHELLO']._serialized_end=787
+  _globals['_REPLIES']._serialized_start=790
+  _globals['_REPLIES']._serialized_end=929
+  _globals['_SERVERFRAME']._serialized_start=932
+  _globals['_SERVERFRAME']._serialized_end=1095
+  _globals['_ENCODEDREPLIES']._serialized_start=1097
+  _globals['_ENCODEDREPLIES']._serialized_end=1224
+  _globals['_ENCODEDSERVERFRAME']._serialized_start=1227
+  _globals['_ENCODEDSERVERFRAME']._serialized_end=1389
+  _globals['_PARTITION']._serialized_start=1391
+  _globals['_PARTITION']._serialized_end=1492
+  _globals['_PARTITIONTABLE']._serialized_start=1494
+  _globals['_PARTITIONTABLE']._serialized_end=1592
+  _globals['_WATCHFRAME']._serialized_start=1595
+  _globals['_WATCHFRAME']._serialized_end=1724
+  _globals['_WATCHCREATE']._serialized_start=1727
+  _globals['_WATCHCREATE']._serialized_end=1934
+  _globals['_WATCHEDFRAME']._serialized_start=1937
+  _globals['_WATCHEDFRAME']._serialized_end=2110
+  _globals['_WATCHEVENTS']._serialized_start=2112
+  _globals['_WATCHEVENTS']._serialized_end=2179
+  _globals['_WATCHEVENT']._serialized_start=2181
+  _globals['_WATCHEVENT']._serialized_end=2259
+  _globals['_WATCHPROGRESS']._serialized_start=2261
+  _globals['_WATCHPROGRESS']._serialized_end=2331
+  _globals['_WATCHEND']._serialized_start=2333
+  _globals['_WATCHEND']._serialized_end=2391
+  _globals['_ENCODEDWATCHEVENTS']._serialized_start=2393
+  _globals['_ENCODEDWATCHEVENTS']._serialized_end=2444
+  _globals['_ENCODEDWATCHEDFRAME']._serialized_start=2447
+  _globals['_ENCODEDWATCHEDFRAME']._serialized_end=2603
+  _globals['_KV']._serialized_start=2606
+  _globals['_KV']._serialized_end=2793
 # @@protoc_insertion_point(module_scope)

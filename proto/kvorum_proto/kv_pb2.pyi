@@ -19,16 +19,18 @@ class ClientHello(_message.Message):
     def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., namespace: _Optional[str] = ..., credential: _Optional[bytes] = ...) -> None: ...
 
 class Proposal(_message.Message):
-    __slots__ = ("group", "ids", "commands", "urgent")
+    __slots__ = ("group", "ids", "commands", "urgent", "deadlines")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     IDS_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     URGENT_FIELD_NUMBER: _ClassVar[int]
+    DEADLINES_FIELD_NUMBER: _ClassVar[int]
     group: int
     ids: _containers.RepeatedScalarFieldContainer[int]
     commands: bytes
     urgent: bool
-    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., commands: _Optional[bytes] = ..., urgent: bool = ...) -> None: ...
+    deadlines: _containers.RepeatedScalarFieldContainer[float]
+    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., commands: _Optional[bytes] = ..., urgent: bool = ..., deadlines: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class Inquiry(_message.Message):
     __slots__ = ("group", "ids", "queries")
@@ -61,7 +63,7 @@ class ClientFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ..., withdrawals: _Optional[_Iterable[_Union[Withdrawal, _Mapping]]] = ...) -> None: ...
 
 class ServerHello(_message.Message):
-    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level", "request_bytes_max")
+    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level", "request_bytes_max", "clock")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -72,6 +74,7 @@ class ServerHello(_message.Message):
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster_id: bytes
     member: int
@@ -82,7 +85,8 @@ class ServerHello(_message.Message):
     principal: int
     level: int
     request_bytes_max: int
-    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ..., request_bytes_max: _Optional[int] = ...) -> None: ...
+    clock: float
+    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ..., request_bytes_max: _Optional[int] = ..., clock: _Optional[float] = ...) -> None: ...
 
 class Replies(_message.Message):
     __slots__ = ("group", "ids", "results", "term", "log_time", "revision", "commit")
@@ -103,18 +107,20 @@ class Replies(_message.Message):
     def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., results: _Optional[_Iterable[_Union[_command_pb2.Result, _Mapping]]] = ..., term: _Optional[int] = ..., log_time: _Optional[int] = ..., revision: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class ServerFrame(_message.Message):
-    __slots__ = ("hello", "replies", "table_version", "cluster_id", "member")
+    __slots__ = ("hello", "replies", "table_version", "cluster_id", "member", "clock")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
     TABLE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     hello: ServerHello
     replies: _containers.RepeatedCompositeFieldContainer[Replies]
     table_version: int
     cluster_id: bytes
     member: int
-    def __init__(self, hello: _Optional[_Union[ServerHello, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[Replies, _Mapping]]] = ..., table_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ...) -> None: ...
+    clock: float
+    def __init__(self, hello: _Optional[_Union[ServerHello, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[Replies, _Mapping]]] = ..., table_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., clock: _Optional[float] = ...) -> None: ...
 
 class EncodedReplies(_message.Message):
     __slots__ = ("group", "ids", "results", "term", "log_time", "revision", "commit")

@@ -11,6 +11,7 @@ same session id and sequence number. Without such a result, the caller gets `Unk
 
 from __future__ import annotations
 
+import math
 from copy import copy
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
@@ -177,6 +178,7 @@ class CommandCall(Call):
 
     __slots__ = (
         "batch",
+        "deadline_max",
         "encoded",
         "is_cleanup",
         "is_withdrawn",
@@ -199,6 +201,8 @@ class CommandCall(Call):
     ) -> None:
         super().__init__(route, decoder, promise, deadline, timeout)
         self.batch = batch
+        self.deadline_max = 0.0
+        """How far a node's gateway may postpone `deadline` while the write waits for admission."""
         self.encoded = b""
         self.session: ClientSession | None = None
         self.sequence = 0
@@ -220,6 +224,14 @@ class CommandCall(Call):
     def maybe_applied(self) -> bool:
         """Whether the write was sent, and its response is pending or lost."""
         return self.uncertain or bool(self.carriers)
+
+    def wanted_until(self) -> float:
+        """Return the time from which a leader must no longer admit this write."""
+        if self.is_cleanup:
+            return math.inf
+        if self.is_withdrawn:
+            return 0.0
+        return self.deadline if self.deadline > self.deadline_max else self.deadline_max
 
     def encode_with(self, session: ClientSession) -> None:
         """Encode this command with the id of `session` and the session's next sequence number.

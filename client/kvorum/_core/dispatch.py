@@ -12,6 +12,7 @@ Invariants:
 * A pending request is in a route, waits for a retry, or awaits a response on a connection.
 * A write that may have been applied is always resent with the same session id and sequence number.
 * A write whose caller has given up is withdrawn before any later request is sent.
+* A write carries its deadline, so that the leader drops it even if the withdrawal is delayed.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -280,6 +281,7 @@ class Dispatcher:
         if mismatch := self.directory.identity_mismatch(link, hello):
             return mismatch
         link.become_ready(now)
+        link.record_clock(hello.clock, now)
         for route in self._routes.values():
             self.rollbacks.record(route.group, route.revision)
         self.rollbacks.apply_to([link])
@@ -338,6 +340,8 @@ class Dispatcher:
         if frame.HasField("hello"):
             link.suspect, link.received_at = False, now
             self.directory.learn(frame.hello)
+        else:  # an unsolicited hello may have waited for hours in the socket of an idle client
+            link.record_clock(frame.clock, now)
         in_flight = link.in_flight
         live = self.pending.calls
         for replies in frame.replies[:]:  # slicing a repeated field is faster than iterating it
@@ -467,7 +471,7 @@ class Dispatcher:
         packer = Packer()
         for route in filter(Route.has_work, self._routes.values()):
             for link in self._links_for(route, now):
-                frame = next_frame(route, link, now, self._prepare)
+                frame = next_frame(route, link, now, self._prepare, self._next_sweep)
                 if frame is None:
                     break
                 if full := packer.add(link, frame):

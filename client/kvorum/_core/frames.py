@@ -32,12 +32,16 @@ PING = ClientFrame(
 
 
 def next_frame(
-    route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
+    route: Route,
+    link: Link,
+    now: float,
+    prepare: Callable[[CommandCall, float], bool],
+    next_sweep: float = 0.0,
 ) -> bytes | None:
     """Remove calls from `route`, and return them as a frame for `link`, or None if none is ready.
 
     `prepare` encodes a write, or returns False if the write must wait. Reads and encoded writes are
-    then still sent.
+    then still sent. No write expires before `next_sweep`, because no call times out earlier.
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:
@@ -46,13 +50,20 @@ def next_frame(
     frame = ClientFrame()
     size = 0
     for waiting in filter(None, (route.urgent, route.commands)):
-        ids, commands = _take_commands(waiting, link, now, allowance, prepare)
+        ids, calls = _take_commands(waiting, link, now, allowance, prepare)
         if ids:
             allowance -= len(ids)
-            proposal = frame.proposals.add(group=route.group, ids=ids, commands=b"".join(commands))
-            size += len(proposal.commands)
+            commands = b"".join([call.encoded for call in calls])
+            proposal = frame.proposals.add(group=route.group, ids=ids, commands=commands)
+            size += len(commands)
             if waiting is route.urgent:
                 proposal.urgent = True
+            elif (offset := link.clock_offset) is not None:
+                # A deadline on the node's clock also covers delays in a relay or a socket buffer.
+                times = map(CommandCall.wanted_until, calls)
+                proposal.deadlines.extend(
+                    [offset + (time if time > next_sweep else next_sweep) for time in times]
+                )
     query_ids, queries = _take_queries(route, link, now, allowance, FRAME_BYTES_MAX - size)
     if not (query_ids or frame.proposals):
         return None
@@ -106,9 +117,9 @@ def _take_commands(
     now: float,
     allowance: int,
     prepare: Callable[[CommandCall, float], bool],
-) -> tuple[list[int], list[bytes]]:
+) -> tuple[list[int], list[CommandCall]]:
     ids: list[int] = []
-    commands: list[bytes] = []
+    calls: list[CommandCall] = []
     size = 0
     while waiting and len(ids) < allowance:
         call = waiting[0]
@@ -133,8 +144,8 @@ def _take_commands(
             break
         waiting.popleft().queued = False
         ids.append(_carry(call, link, now))
-        commands.append(call.encoded)
-    return ids, commands
+        calls.append(call)
+    return ids, calls
 
 
 def _take_queries(

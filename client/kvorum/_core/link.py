@@ -64,6 +64,7 @@ class Link:
         "avoided_until",
         "changed_at",
         "checked_after",
+        "clock_offset",
         "congested",
         "dead_seconds",
         "failures",
@@ -102,6 +103,8 @@ class Link:
         """An estimate of the network round trip: the shortest response time on this connection, in
         seconds. The client waits this much longer before it considers the node unresponsive.
         """
+        self.clock_offset: float | None = None
+        """The node's clock minus the client's, or None if the node does not report its clock."""
         self.health = NodeHealth()
         self.suspect = False
         self.avoided_until = 0.0
@@ -122,6 +125,14 @@ class Link:
 
     def dialable(self, now: float) -> bool:
         return self.state is LinkState.IDLE and self.retry_at <= now
+
+    def record_clock(self, clock: float, now: float) -> None:
+        """Record the node's `clock` in a frame that has just arrived.
+
+        The frame's delay makes the offset too small, so a write can only expire early. The node's
+        rejection then corrects the offset for the retry.
+        """
+        self.clock_offset = clock - now if clock else None
 
     def mark_suspect(self, now: float) -> None:
         """Record that the node's responses are overdue, and prefer other nodes for a while."""

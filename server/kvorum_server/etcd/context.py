@@ -1,5 +1,6 @@
 """One call of etcd's API, independent of whether it arrived over gRPC or as JSON."""
 
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
@@ -106,6 +107,10 @@ class Context:
             return TIMEOUT_SECONDS_MAX
         return min(cluster_timeout(self.exchange.time_remaining()), TIMEOUT_SECONDS_MAX)
 
+    def _time_remaining(self) -> float:
+        remaining = self.exchange.time_remaining() if self._has_deadline else None
+        return math.inf if remaining is None else remaining
+
     def header(self, revision: int = 0) -> etcd.ResponseHeader:
         """Return a response header. A `revision` of 0 means the latest that this node knows."""
         header = etcd.ResponseHeader()
@@ -126,8 +131,9 @@ class Context:
         self, batch: wire.CommandBatch, *, is_idempotent: bool = False
     ) -> wire.Result:
         """Apply the only command of `batch` in the partition of etcd's keys."""
+        timeout_max = min(LONG_TIMEOUT_SECONDS, self._time_remaining())
         result = await self.backend.command(
-            self.keyspace.group, batch, self.timeout(), is_idempotent, LONG_TIMEOUT_SECONDS
+            self.keyspace.group, batch, self.timeout(), is_idempotent, timeout_max
         )
         await self._observe_leader()
         return result
@@ -154,9 +160,9 @@ class Context:
         """Count a request as in flight until :meth:`end_call`, or raise Busy."""
         backend = self.backend
         # A request waits here only behind the large requests of a bulk load.
-        remaining = self.exchange.time_remaining() if self._has_deadline else None
+        remaining = self._time_remaining()
         timeout = LONG_TIMEOUT_SECONDS
-        if remaining is not None:
+        if remaining < math.inf:
             timeout = min(timeout, cluster_timeout(remaining))
         return backend.limits.start_call(backend.connection, size_bytes, timeout, urgent)
 

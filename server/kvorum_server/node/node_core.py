@@ -75,9 +75,13 @@ HELLO_TICKS: Final = 8
 class Driver(Protocol):
     """The interface through which ``NodeCore`` uses timers, disk syncs and connections.
 
-    Each method only starts an operation and returns before it completes. The disk methods report
-    completion through their `done` callback.
+    No method waits for the operation that it starts. The disk methods report completion through
+    their `done` callback.
     """
+
+    def clock(self) -> float:
+        """Return the monotonic time in seconds, on the clock of ``NodeCore.turn``."""
+        ...
 
     def turn_soon(self) -> None:
         """Schedule a call of ``NodeCore.turn``. The core never has two of them scheduled."""
@@ -196,7 +200,7 @@ class NodeCore:
         self.clients = clients = ClientStreams(
             config=config, post=self.post, hello=self.hello, access=manager.access
         )
-        self.sessions = RequestStreams(clients, self._is_flooded)
+        self.sessions = RequestStreams(clients, self._is_flooded, driver.clock)
         self.watches = WatchStreams(clients)
         self.tick_clock = TickClock(
             tick_seconds=config.tick_ms / 1000,

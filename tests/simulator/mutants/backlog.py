@@ -7,6 +7,7 @@ import pytest
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.replica.admission.control import Admission
+from kvorum_server.replica.admission.queue import AdmissionQueue
 from kvorum_server.replica.requests import Requests
 
 
@@ -23,7 +24,12 @@ def admit_by_command_count(patch: pytest.MonkeyPatch) -> None:
 
 def ignore_withdrawals(patch: pytest.MonkeyPatch) -> None:
     """A write keeps waiting for admission after its caller has given up."""
-    patch.setattr(Admission, "withdraw", lambda self, event, outbox: None)
+    patch.setattr(Admission, "withdraw", lambda self, event, outbox, result=None: None)
+
+
+def ignore_deadlines(patch: pytest.MonkeyPatch) -> None:
+    """A leader admits a write after its deadline, unless the write was withdrawn."""
+    patch.setattr(AdmissionQueue, "newly_expired", lambda self, moment: None)
 
 
 def keep_cancelled_grpc_writes(patch: pytest.MonkeyPatch) -> None:

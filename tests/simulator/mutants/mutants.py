@@ -388,6 +388,7 @@ MUTANTS = (
     Mutant(backlog.lead_before_applying, "kvorum 0.6.0", profiles.no_faults, "locks under load"),
     Mutant(backlog.admit_by_command_count, "kvorum 0.6.0", profiles.no_faults, "locks under load"),
     Mutant(backlog.ignore_withdrawals, "kvorum 0.7.0", profiles.no_faults, "timeouts under load"),
+    Mutant(backlog.ignore_deadlines, "kvorum 0.8.0", profiles.no_faults, "timeouts under load"),
     Mutant(
         backlog.keep_cancelled_grpc_writes,
         "kvorum 0.7.0",

@@ -5,6 +5,8 @@ the client library, ``kvorum.v1.Store`` or etcd's API. Those further writes time
 cancelled. Another client, which does not wait behind the load, then overwrites the key, and that
 value must remain. The leadership may move meanwhile, so that a withdrawal meets a retry.
 
+In every fourth run, the node that has forwarded the write hangs instead, and so cannot withdraw it.
+
 The txns of the load share a session with the withdrawn writes. Each must be applied exactly once.
 """
 
@@ -40,6 +42,10 @@ WITHDRAWAL_SECONDS = 0.75
 """The time in which a withdrawal must reach the leader. It may pass a follower's gateway, which
 checks deadlines four times a second, and both nodes are busy applying entries.
 """
+FORWARD_SECONDS = 0.3
+"""The time in which a follower forwards the calls that it has received."""
+HANG_SECONDS = 5.0
+"""Long enough for the leader to admit everything that the follower has forwarded."""
 
 Load = Callable[[list[bytes]], Awaitable[object]]
 Write = Callable[[bytes, float], Awaitable[object]]
@@ -53,7 +59,7 @@ class Abandoning:
         self._cluster = setup.cluster
         self._cluster.grpc_servers = []
 
-    def run(self) -> None:
+    def run(self, *, has_hang: bool) -> None:
         """Raise an exception on any failure."""
         setup = self._setup
         self._cluster.start()
@@ -63,7 +69,9 @@ class Abandoning:
             partial(self._use_grpc, _store_put),
             partial(self._use_grpc, _etcd_put),
         ]
-        if self._generator.random() < 0.5:
+        if has_hang:
+            programs = [self._hang_forwarder]
+        elif self._generator.random() < 0.5:
             programs.append(self._transfer_leadership)
         for program in programs:
             setup.enter(program).start()
@@ -88,17 +96,35 @@ class Abandoning:
         channel = Channel(process)
         await channel.ready.wait()
 
-        async def send(path: str, request: bytes, timeout: float) -> None:
-            with channel.open(path, timeout) as call:
-                call.write(request, is_last=True)
-                await call.read()
+        load = partial(_load, channel)
+        await self._write(process, load, lambda key, timeout: _send(channel, *put(key), timeout))
+        channel.retire()
 
-        async def load(keys: list[bytes]) -> None:
-            puts = [wire.Operation(put=wire.Put(key=key, value=b"bulk")) for key in keys]
-            request = store.TxnRequest(success=puts).SerializeToString()
-            await send("/kvorum.v1.Store/Txn", request, TIMEOUT)
-
-        await self._write(process, load, lambda key, timeout: send(*put(key), timeout))
+    async def _hang_forwarder(self, process: Process) -> None:
+        nodes = self._cluster.holders(KEYS)
+        follower = next(node for node in nodes if not node.manager.replicas[KEYS].is_leader)
+        while (channel := Channel(process)).node != follower.number:
+            channel.retire()
+        await channel.ready.wait()
+        put = process.generator.choice((_store_put, _etcd_put))
+        txns = [[b"%d/%d" % (n, key) for key in range(ENTRY_KEYS)] for n in range(2 * TXNS)]
+        async with process.client(timeout=TIMEOUT) as other:
+            await other.put(b"single", "first")  # finds the leader
+            await _load(channel, txns[0])  # opens the session
+            loads = asyncio.gather(*(_load(channel, keys) for keys in txns[1:]))
+            await asyncio.sleep(FORWARD_SECONDS)
+            late = asyncio.create_task(_send(channel, *put(b"single"), 3 * FORWARD_SECONDS))
+            await asyncio.sleep(FORWARD_SECONDS)
+            self._setup.scheduler.after(0, follower.pause)
+            await asyncio.sleep(2 * FORWARD_SECONDS)
+            late.cancel()
+            await other.put(b"single", "new")
+            await asyncio.sleep(HANG_SECONDS)
+            self._setup.scheduler.after(0, follower.resume)
+            await asyncio.gather(loads, late, return_exceptions=True)
+            item = await other.get(b"single")
+            process.require(item.value == b"new", "a write of a hung node overwrote a newer one")
+            process.completed += 1
         channel.retire()
 
     async def _write(self, process: Process, load: Load, write: Write) -> None:
@@ -137,6 +163,18 @@ async def _write_or_give_up(process: Process, write: Write, key: bytes) -> None:
     process.unknown += 1
 
 
+async def _send(channel: Channel, path: str, request: bytes, timeout: float) -> None:
+    with channel.open(path, timeout) as call:
+        call.write(request, is_last=True)
+        await call.read()
+
+
+async def _load(channel: Channel, keys: list[bytes]) -> None:
+    puts = [wire.Operation(put=wire.Put(key=key, value=b"bulk")) for key in keys]
+    request = store.TxnRequest(success=puts).SerializeToString()
+    await _send(channel, "/kvorum.v1.Store/Txn", request, TIMEOUT)
+
+
 def _store_put(key: bytes) -> tuple[str, bytes]:
     return "/kvorum.v1.Store/Put", store.PutRequest(key=key, value=b"old").SerializeToString()
 
@@ -152,4 +190,5 @@ def report_of(seed: int, *, profile: Profile, print_lines: bool = False) -> Repo
     setup = ProcessCluster(seed, options, print_lines=print_lines)
     # Comparing all rows every few entries would dominate these runs.
     setup.cluster.check_interval_factor = 100
-    return report_on(seed, setup.simulation, Abandoning(setup, generator).run)
+    run = partial(Abandoning(setup, generator).run, has_hang=seed % 4 == 0)
+    return report_on(seed, setup.simulation, run)

@@ -101,7 +101,7 @@ class Node:
             hello=lambda: self.hello,
             access=open_access(),
         )
-        self.sessions = RequestStreams(streams, lambda: self.is_flooded)
+        self.sessions = RequestStreams(streams, lambda: self.is_flooded, lambda: 0.0)
         self.watches = WatchStreams(streams)
         self.calls = ClientCalls(self.sessions, self.watches, self.failures.append)
 

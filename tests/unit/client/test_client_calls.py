@@ -67,6 +67,14 @@ async def test_session_sends_hello_and_replies() -> None:
             frame() + ClientFrame(proposals=[Proposal(group=1)]).SerializeToString(),
             "no request ids",
         ),
+        *[
+            (
+                frame() + ClientFrame(proposals=[proposal]).SerializeToString(),
+                "2 commands has invalid deadlines",
+            )
+            for deadlines in ([1.0], [1.0, float("nan")])
+            for proposal in [Proposal(group=1, ids=[1, 2], deadlines=deadlines)]
+        ],
         (
             frame()
             + ClientFrame(

@@ -4,8 +4,8 @@
 
 1. ``control.py`` rejects it if the node is stopping, does not lead the group, has too many pending
    commands or is transferring its leadership.
-2. ``queue.py`` holds it while the unapplied work exceeds the limit of ``work_limit.py``. Its client
-   can withdraw it until then.
+2. ``queue.py`` holds it while the unapplied work exceeds the limit of ``work_limit.py``. It is
+   rejected if its client withdraws it or its deadline passes first.
 3. ``parsing.py`` rejects it if it is malformed or oversized, or has unknown fields.
 4. ``checks.py`` makes it yield to earlier requests for its keys, and then rejects it if
 

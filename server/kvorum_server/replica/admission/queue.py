@@ -12,7 +12,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.command_pb2 import CommandBatch, Submission
-from kvorum_server.events import Proposed
+from kvorum_server.events import Abandoned, Proposed
 
 SHARES_MAX: Final = 16
 """The most shares into which the limit is divided, because admitting a share has a fixed cost."""
@@ -27,6 +27,7 @@ class WaitingBatch:
         self.ids = proposed.ids
         self._submissions: list[Submission] | None = None
         """The commands of ``ids``, once they are parsed. Empty if the batch is indivisible."""
+        self._next_deadline = min(proposed.deadlines) if proposed.deadlines else math.inf
 
     def _parse(self) -> list[Submission]:
         if self._submissions is None:
@@ -51,6 +52,17 @@ class WaitingBatch:
         return Proposed(
             proposed.connection, proposed.group, ids, commands, False, proposed.identity
         )
+
+    def newly_expired(self, moment: float) -> Abandoned | None:
+        """Return the remaining commands whose deadline has passed since the last call, if any."""
+        if moment < self._next_deadline:
+            return None
+        proposed = self._proposed
+        deadlines = dict(zip(proposed.ids, proposed.deadlines or (), strict=True))
+        ids = frozenset([request for request in self.ids if deadlines[request] <= moment])
+        later = [deadline for deadline in deadlines.values() if deadline > moment]
+        self._next_deadline = min(later) if later else math.inf
+        return Abandoned(proposed.connection, proposed.group, ids)
 
     def withdraw(self, ids: frozenset[int]) -> list[int]:
         """Remove the commands whose request ids are in `ids`, and return their ids."""
@@ -111,6 +123,10 @@ class AdmissionQueue:
         if batches:
             self._by_connection[connection] = batches
         return proposed, batch.arrived_at
+
+    def newly_expired(self, moment: float) -> Abandoned | None:
+        """Return the expired commands of the batch that :meth:`take` would use next, if any."""
+        return next(iter(self._by_connection.values()))[0].newly_expired(moment)
 
     def withdraw(self, connection: int, ids: frozenset[int]) -> list[int]:
         """Remove the waiting commands of `connection` that have one of `ids`, and return their ids.

@@ -85,6 +85,20 @@ async def test_abandoned_write_is_never_applied(tmp_path, monkeypatch, put, is_c
         assert (await kv.get("key")).value == b"confirmed"
 
 
+@pytest.mark.parametrize("sessions", [True, False])
+async def test_write_after_a_suspend_of_the_client_is_retried_and_applied_once(tmp_path, sessions):
+    async with (
+        local_node(tmp_path) as node,
+        AsyncClient(node.config.listen, sessions=sessions) as kv,
+    ):
+        await kv.increment("count")
+        link = kv._caller.dispatcher.directory.link(node.config.listen)
+        offset = link.clock_offset
+        link.clock_offset -= 3600  # the client's clock has stopped for an hour
+        assert await kv.increment("count") == 2
+        assert link.clock_offset > offset - 60
+
+
 async def test_local_write_at_its_deadline_is_withdrawn_with_an_unknown_outcome(
     tmp_path, monkeypatch
 ):

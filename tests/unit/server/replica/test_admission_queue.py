@@ -1,5 +1,6 @@
 """A leader admits commands by their work, so that a bulk load delays only its own client."""
 
+import math
 from dataclasses import replace
 
 import pytest
@@ -132,6 +133,36 @@ def test_withdrawn_commands_are_not_applied_and_the_others_keep_their_order(per_
     missing = [ids[number] for number in range(70) if machine.value(b"%d/0" % number) is None]
     assert missing == waiting
     assert machine.replica.admission.pending_commands == 0
+
+
+def test_commands_that_expire_while_they_wait_are_rejected_and_the_others_are_applied():
+    machine = alone(SMALL)
+    ids = machine.request(70)
+    arrival = machine.turns + 1  # the moment of a turn is its number
+    deadlines = [math.inf] * 70
+    deadlines[0] = deadlines[30] = deadlines[69] = arrival + 0.5
+    deadlines[1] = arrival
+    commands = encoded(*map(txn, range(70)))
+    machine.turn(Proposed(CLIENT, GROUP, ids, commands, deadlines=deadlines))
+    machine.settle()
+    missing = [number for number in range(70) if machine.value(b"%d/0" % number) is None]
+    assert missing == [1, 30, 69]
+    assert [machine.error(ids[number]).code for number in missing] == [wire.BUSY] * 3
+    assert machine.replica.admission.pending_commands == 0
+
+
+def test_expired_retry_leaves_the_first_result_for_a_later_retry():
+    machine = alone(SMALL)
+    (opening,) = machine.propose(wire.Submission(session_open=wire.SessionOpen()))
+    machine.settle()
+    session = machine.answers[opening].session_open.session
+    increment = wire.Submission(increment={"key": b"n", "by": 1}, session=session, sequence=1)
+    first, expired, retry = ids = machine.request(3)
+    commands = encoded(increment, increment, increment)
+    machine.turn(Proposed(CLIENT, GROUP, ids, commands, deadlines=[math.inf, 0.0, math.inf]))
+    machine.settle()
+    assert machine.error(expired).code == wire.BUSY
+    assert [machine.answers[request].increment.value for request in (first, retry)] == [1, 1]
 
 
 def test_withdrawal_affects_only_its_own_connection():
