@@ -30,8 +30,6 @@ from kvorum_proto import store_pb2 as store
 from tests.kit.cluster import Cluster, NodeProcess
 
 CALLS = 2500
-HTTP_CONNECTIONS = 200
-"""A node closes connections if more than 256 have not sent their first request."""
 TXN_PUTS = 100
 TIMEOUT_SECONDS = 120.0
 SHORT_TIMEOUT_SECONDS = 2.0
@@ -178,7 +176,7 @@ async def _http_calls(api: str, address: str) -> AsyncIterator[list[Call]]:
         body = json_format.MessageToJson(_etcd_txn(_keys(number)), indent=None)
         return partial(send, "POST", "/v3/kv/txn", body)
 
-    connector = aiohttp.TCPConnector(limit=HTTP_CONNECTIONS)
+    connector = aiohttp.TCPConnector(limit=0)
     session = aiohttp.ClientSession(f"http://{address}", connector=connector, raise_for_status=True)
     async with session:
         yield [call(number) for number in range(CALLS)]

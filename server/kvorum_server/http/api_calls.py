@@ -76,11 +76,7 @@ class SharedBuffers:
 
 
 class ApiCalls:
-    """Counts a node's API calls over HTTP, and limits their number and their memory.
-
-    These limits are separate from the HTTP server's connection limit, so that health probes and the
-    dashboard are still served.
-    """
+    """Counts a node's API calls over HTTP, and limits their number and their memory."""
 
     def __init__(self, config: Config, pacer: Pacer) -> None:
         self.pacer = pacer

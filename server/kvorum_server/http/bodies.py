@@ -10,6 +10,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from kvorum_server.http.api_calls import PART_BYTES
+from kvorum_server.http.requests import check_connected
 from kvorum_server.transport.http2.messages import WINDOW_BITS, Inflater
 
 UNSUPPORTED_ENCODINGS = ("br", "zstd", "compress")
@@ -30,6 +31,7 @@ class BodyReader:
     """Reads and decompresses at most `bytes_max` bytes of the body of `request`."""
 
     def __init__(self, request: web.Request, bytes_max: int) -> None:
+        self._request = request
         self._content = request.content
         self._bytes_max = bytes_max
         self._received_bytes = self._returned_bytes = 0
@@ -64,6 +66,8 @@ class BodyReader:
         self._returned_bytes += len(part)
         if self._returned_bytes > self._bytes_max:
             raise BodyTooLarge
+        if not part:
+            check_connected(self._request)  # a disconnect can arrive only after the whole body
         return part
 
     async def _decode(self) -> bytes:

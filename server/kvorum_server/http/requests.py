@@ -4,7 +4,12 @@ from base64 import b64decode
 
 from aiohttp import web
 
-from kvorum_server.transport.connection import CONNECTION_INFO, Connection, TrackedProtocol
+from kvorum_server.transport.connection import (
+    CONNECTION_INFO,
+    Connection,
+    TrackedProtocol,
+    has_hung_up,
+)
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 CALLER = "kvorum caller"
@@ -41,6 +46,16 @@ def password_in(request: web.Request) -> tuple[str, str] | None:
     except ValueError:
         return None
     return name, password
+
+
+def check_connected(request: web.Request) -> None:
+    """Raise ConnectionResetError if the client of `request` has disconnected."""
+    transport = request.transport
+    if transport is not None:
+        if not has_hung_up(transport):
+            return
+        transport.abort()
+    raise ConnectionResetError("the client has disconnected")
 
 
 def connection_of(request: web.Request) -> Connection | None:

@@ -15,28 +15,25 @@ from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.dashboard import FILES
 from kvorum_server.http.etcd_gateway import PREFIXES as ETCD_PREFIXES
 from kvorum_server.http.probes import Check, report
-from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
+from kvorum_server.http.requests import (
+    caller_of,
+    check_connected,
+    connection_of,
+    password_in,
+    remember_caller,
+)
 from kvorum_server.http.rest.api import PREFIXES as REST_PREFIXES
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import Connection, TrackedProtocol
 from kvorum_server.transport.open_files import PROBE_PORT_FILES_MAX
-from kvorum_server.transport.rejections import Limit, Rejections
+from kvorum_server.transport.rejections import Rejections
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 from kvorum_server.transport.tls_policy import TlsPolicy
-from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
+from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 from kvorum_server.types import OperatorLog
-
-# Health checks do not authenticate, so the separate limit UNAUTHENTICATED_MAX also applies to their
-# connections. At that limit, the node closes an unauthenticated connection to admit a new one.
-CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
-"""The maximum number of HTTP connections per port. Further connections get status 503.
-
-The limit leaves file descriptors for the log and the storage engine. Connections with a
-running call of the REST API or etcd's JSON gateway are not counted; they have their own limits.
-"""
 
 API_PREFIXES = (*ETCD_PREFIXES, *REST_PREFIXES)
 """The paths whose handlers authorize requests themselves, because each API has its own format for
@@ -54,20 +51,9 @@ CLOSE_SECONDS = 0.2
 
 IDLE_SECONDS = 20.0
 
-FULL = b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
-
 _silent = logging.Logger("http")
 _silent.addHandler(logging.NullHandler())
 """A silent logger for aiohttp, which would log client errors with a traceback."""
-
-
-class OverLimitProtocol(asyncio.Protocol):
-    """Rejects a connection that exceeds ``CONNECTIONS_MAX``."""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast(asyncio.WriteTransport, transport)
-        transport.write(FULL)
-        transport.close()
 
 
 class ProbePortProtocol(TrackedProtocol):
@@ -140,7 +126,7 @@ class HttpServer:
 
         Raise StorageError if the address cannot be bound.
         """
-        self._main_protocol = await self._run([*self._probes(), *self._pages], self._calls)
+        self._main_protocol = await self._run([*self._probes(), *self._pages])
         if not probe_address:
             return
         probe_protocol = await self._run(self._probes())
@@ -177,24 +163,11 @@ class HttpServer:
         for runner in self._runners:
             await runner.cleanup()
 
-    async def _run(
-        self, routes: Sequence[web.RouteDef], calls: ApiCalls | None = None
-    ) -> Callable[[], asyncio.Protocol]:
-        """Start serving `routes`. Return a protocol factory that enforces ``CONNECTIONS_MAX``."""
+    async def _run(self, routes: Sequence[web.RouteDef]) -> Callable[[], asyncio.Protocol]:
+        """Start serving `routes`. Return a protocol factory."""
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)
-
-        def connections() -> int:
-            assert runner.server is not None
-            return len(runner.server.connections) - (0 if calls is None else calls.running)
-
-        async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:
-            # Idle keep-alive connections must not use up the slots that probes need.
-            if connections() > CONNECTIONS_MAX - UNAUTHENTICATED_MAX:
-                response.force_close()
-                response.headers["Connection"] = "close"
-
-        application.on_response_prepare.extend((_hide_version, close_when_crowded))
+        application.on_response_prepare.append(_hide_version)
         runner = web.AppRunner(
             application,
             access_log=None,
@@ -207,16 +180,8 @@ class HttpServer:
         )
         await runner.setup()
         self._runners.append(runner)
-        server = runner.server
-        assert server is not None
-
-        def new_protocol() -> asyncio.Protocol:
-            if connections() < CONNECTIONS_MAX:
-                return server()
-            self._rejections.add(Limit.HTTP_CONNECTIONS)
-            return OverLimitProtocol()
-
-        return new_protocol
+        assert runner.server is not None
+        return runner.server
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -231,6 +196,8 @@ class HttpServer:
         if (missing := request.match_info.http_exception) is not None:
             # Raising `missing` would leave the request and its body in a reference cycle.
             return web.Response(status=missing.status, text=missing.text, headers=missing.headers)
+        if request.method not in ("GET", "HEAD"):
+            check_connected(request)
         try:
             return await handler(request)
         except (web.HTTPException, ConnectionError):

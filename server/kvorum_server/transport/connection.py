@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import select
 from collections.abc import Callable
 from typing import Any
 
@@ -27,6 +28,8 @@ CONNECTION_INFO = "kvorum.connection"
 """The key for ``transport.get_extra_info()`` that returns the client's :class:`Connection`. Only
 the transports of non-gRPC HTTP/2 requests support it.
 """
+
+HANG_UP_EVENTS = select.POLLERR | select.POLLHUP | getattr(select, "POLLRDHUP", 0)  # Linux only
 
 
 class Connection:
@@ -56,7 +59,7 @@ class Connection:
         self._unauthenticated = unauthenticated
         self._tls_policy = tls_policy
         self._on_end = on_end
-        self._is_settled = False
+        self.is_settled = False
         """Whether the connection is authenticated or closed, and so needs no timeout."""
         self._timeout: asyncio.TimerHandle | None = None
         self.allow(HANDSHAKE_SECONDS)
@@ -65,9 +68,6 @@ class Connection:
     def start_tls(self) -> None:
         self.allow(HANDSHAKE_SECONDS)
         _drop(self._unauthenticated.start_tls(self._entry))
-
-    def start_http1(self) -> None:
-        _drop(self._unauthenticated.start_http1(self._entry))
 
     def reached(self, transport: asyncio.Transport) -> None:
         self.caller = dataclasses.replace(
@@ -102,7 +102,7 @@ class Connection:
     def allow(self, seconds: float) -> None:
         """Restart the timeout for the first request, after which the connection is closed."""
         self.cancel_timeout()
-        if not self._is_settled:
+        if not self.is_settled:
             loop = asyncio.get_running_loop()
             self._timeout = loop.call_later(seconds, self.drop)
 
@@ -126,7 +126,7 @@ class Connection:
         self.cancel_timeout()
         self._tls_policy.served(self.caller)
         required = requirement_of(method)
-        if required is NoLogin.PUBLIC or self._is_settled:
+        if required is NoLogin.PUBLIC or self.is_settled:
             return
         # Connections from other nodes are always marked. Client connections are marked only up to a
         # quota of file descriptors. Further clients are served, but may be closed to make space.
@@ -134,8 +134,8 @@ class Connection:
             self._mark_authenticated()
 
     def _mark_authenticated(self) -> None:
-        if not self._is_settled:
-            self._is_settled = True
+        if not self.is_settled:
+            self.is_settled = True
             self._unauthenticated.mark_authenticated(self._entry)
             self.cancel_timeout()
 
@@ -154,7 +154,7 @@ class TrackedProtocol(asyncio.Protocol):
     def __init__(self, protocol: asyncio.Protocol) -> None:
         self._protocol = protocol
         self._has_started = False
-        self.data_received = protocol.data_received  # type: ignore[method-assign]
+        self._head_bytes = 0
         self.eof_received = protocol.eof_received  # type: ignore[method-assign]
         self.pause_writing = protocol.pause_writing  # type: ignore[method-assign]
         self.resume_writing = protocol.resume_writing  # type: ignore[method-assign]
@@ -163,14 +163,36 @@ class TrackedProtocol(asyncio.Protocol):
         """Start the wrapped protocol with the bytes that were already received (`first`)."""
         self._has_started = True
         self._protocol.connection_made(transport)
-        self.connection.start_http1()
         if first:
-            self._protocol.data_received(first)
+            self.data_received(first)
+
+    def data_received(self, data: bytes) -> None:
+        if not self.connection.is_settled:
+            # The HTTP server buffers headers until they are complete, before any limit of an API.
+            self._head_bytes = 0 if b"\r\n\r\n" in data else self._head_bytes + len(data)
+            self.connection.buffered(self._head_bytes)
+        self._protocol.data_received(data)
 
     def connection_lost(self, error: Exception | None) -> None:
         self.connection.ended()
         if self._has_started:
             self._protocol.connection_lost(error)
+
+
+def has_hung_up(transport: asyncio.BaseTransport) -> bool:
+    """Return whether the client has closed its connection, even if unread input precedes the end.
+
+    The event loop reports the end only after that input. A node that resumes after a pause would
+    by then have started the writes of clients that gave up long ago.
+    """
+    if transport.is_closing():
+        return True
+    socket = transport.get_extra_info("socket")
+    if socket is None:
+        return False
+    poll = select.poll()
+    poll.register(socket.fileno(), select.POLLIN | HANG_UP_EVENTS)
+    return any(events & HANG_UP_EVENTS for _, events in poll.poll(0))
 
 
 def _drop(evicted: list[UnauthenticatedConnection]) -> None:

@@ -16,7 +16,6 @@ class Limit(enum.Enum):
     PENDING_CONNECTIONS = "find the hosts with unused connections, or raise client_connections_max"
     """A limit on unauthenticated connections (see ``unauthenticated.py``)."""
     CLIENT_STREAMS = "close unused clients, or raise client_connections_max or user_connections_max"
-    HTTP_CONNECTIONS = "find the HTTP clients that keep many requests open"
     DNS_CONNECTIONS = "raise dns_connections_max; a low limit on open files also reduces this limit"
 
 

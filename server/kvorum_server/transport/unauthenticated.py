@@ -20,8 +20,7 @@ from kvorum_server.transport.rejections import Limit, Rejections
 
 UNAUTHENTICATED_MAX = 256
 """The number of file descriptors reserved for unauthenticated connections, unless that exceeds a
-quarter of the port's descriptors. The same number limits the unauthenticated HTTP/1.1 connections,
-because the HTTP server has its own, low limit on connections.
+quarter of the port's descriptors.
 """
 UNAUTHENTICATED_BYTES_MAX = 64 << 20
 """The limit on the buffered bytes of first requests."""
@@ -109,7 +108,6 @@ class UnauthenticatedConnections:
         self._overhead_bytes = 0
         self._bytes_max = bytes_max
         self._all = _BySource()
-        self._http1 = _BySource()
         self.buffered_bytes = 0
         self.files = 0
         """File descriptors used by all connections, authenticated or not."""
@@ -125,11 +123,6 @@ class UnauthenticatedConnections:
         if connection in self._all:
             self._overhead_bytes += TLS_OVERHEAD_BYTES - connection.overhead_bytes
             connection.overhead_bytes = TLS_OVERHEAD_BYTES
-        return self._evict()
-
-    def start_http1(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
-        if connection in self._all:
-            self._http1.add(connection)
         return self._evict()
 
     def buffer(
@@ -153,7 +146,6 @@ class UnauthenticatedConnections:
         """Protect `connection` from eviction. Idempotent."""
         if connection in self._all:
             self._all.discard(connection)
-            self._http1.discard(connection)
             self._authenticated_files += connection.files
             self._overhead_bytes -= connection.overhead_bytes
             self.buffered_bytes -= connection.buffered_bytes
@@ -174,8 +166,6 @@ class UnauthenticatedConnections:
             if self.buffered_bytes > self._bytes_max:
                 group = max(self._all.groups.values(), key=_buffered_bytes)
                 victim = max(group, key=lambda connection: connection.buffered_bytes)
-            elif self._http1.count > UNAUTHENTICATED_MAX:
-                victim = self._http1.oldest_of_busiest()
             elif lacks_files or self._overhead_bytes > self._overhead_bytes_max:
                 victim = self._all.oldest_of_busiest()
             else:

@@ -19,8 +19,8 @@ HOP_BY_HOP_HEADERS = frozenset({b"connection", b"keep-alive", b"transfer-encodin
 TRANSPORT_INFO = frozenset({"peername", "sockname", "sslcontext", "cipher", "peercert"})
 
 RUNNING_MAX = 128
-"""The most concurrent requests in the HTTP/1.1 server. Each occupies one of that server's
-connections, and some must stay free for health checks.
+"""The most concurrent requests in the HTTP/1.1 server. Each has a connection object there,
+and no file descriptor that another limit would count.
 """
 SMALL_REQUEST_BYTES = 64 << 10
 """A long-running request of up to this size, such as a watch, is exempt from the node's memory

@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Mapping
 
 from kvorum_server.transport.call_guard import Authorize
-from kvorum_server.transport.connection import Connection
+from kvorum_server.transport.connection import Connection, has_hung_up
 from kvorum_server.transport.http2.budgets import ReplyBudget, RequestBudget
 from kvorum_server.transport.http2.call import Call
 from kvorum_server.transport.http2.connection import (
@@ -17,6 +18,10 @@ from kvorum_server.transport.http2.plain_call import PlainCall, PlainQueue, requ
 from kvorum_server.transport.http2.router import HeaderFields, Method, Router
 from kvorum_server.transport.pacing import Lane, Pacer
 
+RECENT_SECONDS = 0.02
+"""Input that follows earlier input within this time cannot have waited longer in the socket. A
+busy connection therefore skips the system call of ``has_hung_up``.
+"""
 LINGER_SECONDS = 1.0
 """How long to wait for the client to close. Closing first could discard the last responses."""
 SHUTDOWN_PING_SECONDS = 0.5
@@ -149,10 +154,15 @@ class Http2Protocol(asyncio.Protocol):
         """Whether the transport's write buffer is full."""
         self._is_parse_queued = False
         """Whether received bytes wait in the lane. The transport is not read during that time."""
+        self._received_at = -math.inf
         self._linger: asyncio.TimerHandle | None = None
         self.lost: asyncio.Future[None] = self._loop.create_future()
 
     def data_received(self, data: bytes) -> None:
+        previous, self._received_at = self._received_at, self._loop.time()
+        if self._received_at - previous > RECENT_SECONDS and has_hung_up(self._transport):
+            self.abort()
+            return
         self.http2.receive(data)
         if self._is_parse_queued:
             return

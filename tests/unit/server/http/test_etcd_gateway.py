@@ -7,13 +7,15 @@ import io
 import json
 
 import aiohttp
+import pytest
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.gateway import statuses
-from kvorum_server.http import api_calls, etcd_exchange, server
+from kvorum_server.http import api_calls, etcd_exchange
 from kvorum_server.http.etcd_gateway import PATHS
 from kvorum_server.node.shutdown import hand_over
 from kvorum_server.transport.http2 import plain_call
+from kvorum_server.transport.open_files import raise_open_file_limit
 from tests.kit.cluster import eventually
 from tests.kit.http2 import connected
 from tests.kit.local_etcd_api import serving
@@ -155,8 +157,23 @@ async def test_stream_responds_while_its_request_is_open(tmp_path):
             assert (await next_line(response))["error"]["grpc_code"] == 3
 
 
+@pytest.mark.parametrize(("method", "path"), [("POST", "/v3/kv/put"), ("PUT", "/v1/kv/key")])
+async def test_burst_of_1000_new_connections_is_served(tmp_path, method, path):
+    raise_open_file_limit()
+    async with (
+        serving(tmp_path) as served,
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http,
+    ):
+
+        async def put():
+            url = f"http://{served.node.config.listen}{path}"
+            async with http.request(method, url, json=PUT) as response:
+                return response.ok
+
+        assert await asyncio.gather(*(put() for _ in range(1000))) == [True] * 1000
+
+
 async def test_watches_leave_capacity_for_probes_and_other_calls(tmp_path, monkeypatch):
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 4)
     monkeypatch.setattr(plain_call, "RUNNING_MAX", 1)
     async with gateway(tmp_path, client_connections_max=40) as (served, http):
         async with connected(served.node.config.listen) as client:

@@ -13,9 +13,9 @@ from aiohttp import web
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from kvorum import AsyncClient
-from kvorum_server.http.server import CONNECTIONS_MAX
 from kvorum_server.node.node import Node
 from kvorum_server.storage.errors import StorageError
+from kvorum_server.transport.open_files import PROBE_PORT_FILES_MAX
 from tests.kit.cluster import eventually, free_ports
 from tests.unit.server.http.raw_requests import ask
 from tests.unit.server.node.node_setup import config_of, running
@@ -77,7 +77,7 @@ async def test_idle_keep_alive_connections_do_not_keep_probes_out(
         host, port = address.rsplit(":", 1)
         assert (await ask(address, "GET /livez HTTP/9.9"))[0] == 400
         connections = []
-        for _ in range(CONNECTIONS_MAX):
+        for _ in range(600):
             reader, writer = await asyncio.open_connection(host, int(port))
             writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
             assert b"200" in await reader.readline()
@@ -90,6 +90,23 @@ async def test_idle_keep_alive_connections_do_not_keep_probes_out(
 
     assert await running(config_of(tmp_path), scenario) == 0
     assert "Traceback" not in "".join(capfd.readouterr())
+
+
+async def test_incomplete_headers_count_against_the_memory_limit(tmp_path: Path) -> None:
+    async def scenario(node: Node) -> None:
+        tracker = node._server._listener._unauthenticated
+        _, writer = await asyncio.open_connection(*node.config.listen.rsplit(":", 1))
+        head = b"GET /livez HTTP/1.1\r\nHost: x\r\nPadding: " + b"x" * 5000
+        for data, size in ((head, len(head)), (b"\r\n\r\n", 0)):
+            writer.write(data)
+
+            async def is_counted(size: int = size) -> bool:
+                return tracker.buffered_bytes == size
+
+            await eventually(is_counted, f"{size} buffered bytes")
+        writer.close()
+
+    assert await running(config_of(tmp_path), scenario) == 0
 
 
 async def test_probe_port_serves_only_probes_and_metrics(tmp_path: Path) -> None:
@@ -115,7 +132,7 @@ async def test_idle_connections_do_not_block_probe_port(tmp_path: Path) -> None:
 
     async def scenario(node: Node) -> None:
         connections = []
-        for number in range(CONNECTIONS_MAX + 1):
+        for number in range(PROBE_PORT_FILES_MAX + 1):
             _, writer = await asyncio.open_connection("127.0.0.1", port)
             if number % 2:
                 writer.write(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -6,7 +6,6 @@ from kvorum_server.config import Config
 from kvorum_server.transport.open_files import FILES_RESERVED, FileBudget
 from kvorum_server.transport.rejections import LOG_INTERVAL_SECONDS, Limit, Rejections
 from kvorum_server.transport.unauthenticated import (
-    UNAUTHENTICATED_MAX,
     UnauthenticatedConnection,
     UnauthenticatedConnections,
 )
@@ -35,14 +34,17 @@ def test_limit_that_the_warning_advises_is_sufficient(clients: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("files_max", "limit"), [(2, Limit.OPEN_FILES), (1000, Limit.PENDING_CONNECTIONS)]
+    ("files_max", "bytes_max", "limit"),
+    [(2, 1000, Limit.OPEN_FILES), (1000, 2, Limit.PENDING_CONNECTIONS)],
 )
-def test_evictions_are_counted_by_limit(files_max: int, limit: Limit) -> None:
+def test_evictions_are_counted_by_limit(files_max: int, bytes_max: int, limit: Limit) -> None:
     rejections = Rejections()
-    tracker = UnauthenticatedConnections(files_max=files_max, rejections=rejections)
-    for _ in range(min(files_max, UNAUTHENTICATED_MAX) + 3):
+    tracker = UnauthenticatedConnections(
+        files_max=files_max, bytes_max=bytes_max, rejections=rejections
+    )
+    for _ in range(5):
         tracker.enter(connection := UnauthenticatedConnection("127.0.0.1", lambda: None))
-        tracker.start_http1(connection)
+        tracker.buffer(connection, 1)
     assert rejections.counts == {limit: 3}
 
 

@@ -3,7 +3,6 @@
 import pytest
 
 from kvorum_server.transport.unauthenticated import (
-    UNAUTHENTICATED_MAX,
     UnauthenticatedConnection,
     UnauthenticatedConnections,
 )
@@ -47,15 +46,12 @@ def test_idle_connections_are_limited_by_memory(has_tls: bool, clients_max: int,
     assert tracker.files == kept
 
 
-def test_http1_limit_spares_authenticated_connections_and_other_protocols() -> None:
+def test_leaving_twice_releases_the_files_once() -> None:
     harness = TrackerHarness(files_max=1000)
-    tracker, evicted = harness.tracker, []
-    harness.enter("grpc", "10.0.0.1")
-    for number in range(UNAUTHENTICATED_MAX + 2):
-        harness.enter(str(number), "10.0.0.1")
-        evicted += tracker.start_http1(harness.connections[str(number)])
-        tracker.mark_authenticated(harness.connections["0"])
-    assert harness.names(evicted) == ["1"]
+    tracker = harness.tracker
+    for name in ("authenticated", "unauthenticated"):
+        harness.enter(name, "10.0.0.1")
+    tracker.mark_authenticated(harness.connections["authenticated"])
     for one in harness.connections.values():
         tracker.leave(one)
         tracker.leave(one)

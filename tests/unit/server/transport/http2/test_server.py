@@ -4,7 +4,6 @@ import asyncio
 from pathlib import Path
 
 from kvorum_proto import store_pb2 as api
-from kvorum_server.http.server import CONNECTIONS_MAX
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.http2.messages import MESSAGE_BYTES_MAX
 from kvorum_server.transport.http2.plain_call import RUNNING_MAX, request_head, response_headers
@@ -60,9 +59,9 @@ async def test_plain_requests_reach_the_http_server(tmp_path: Path) -> None:
         assert "connection" not in response.headers
 
 
-async def test_unread_plain_responses_do_not_use_up_the_http_connections(tmp_path: Path) -> None:
+async def test_unread_plain_responses_do_not_block_queued_requests(tmp_path: Path) -> None:
     async with local_node(tmp_path) as node, connected(node.config.listen, window=0) as client:
-        responses = [fetch(client, "/livez") for _ in range(CONNECTIONS_MAX + RUNNING_MAX)]
+        responses = [fetch(client, "/livez") for _ in range(5 * RUNNING_MAX)]
         await client.wait_until(lambda: all(one.header_blocks for one in responses))
     assert {one.headers[":status"] for one in responses} == {"200"}
 
