@@ -60,8 +60,10 @@ DIFF_LINES_MAX = 2000
 @click.option("--to", type=Point(), metavar="REVISION|TIME", help="The state to return to.")
 @click.option("--before", type=Point(), metavar="REVISION|TIME", help="The first change to undo.")
 @click.option("--from-backup", metavar="FILE|ARCHIVE", help="Read the state from a backup.")
-@click.option("--with-ttl", is_flag=True, help="Also revert unexpired keys that had a TTL.")
-@click.option("--skip-conflicts", is_flag=True, help="Omit keys that change after the preview.")
+@click.option(
+    "--with-ttl/--without-ttl", default=True, help="Revert or skip keys that had a TTL. [revert]"
+)
+@click.option("--skip-conflicts", is_flag=True, help="Omit the conflicts, and write the rest.")
 @click.option("--diff", is_flag=True, help="Show how the values will change.")
 @click.option("--dry-run", is_flag=True, help="List all keys that differ; write nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -84,20 +86,16 @@ def revert(
     """Return KEY, or a prefix, to an earlier state.
 
     Shows the keys to delete (created since then), restore (deleted since then) and change, and asks
-    for confirmation. A key that changes after the preview is not overwritten; without
-    --skip-conflicts, the exit code is then 3. GLOB must match the whole key. TIME is, for example,
-    '10m ago', 'yesterday 17:00' or ISO 8601.
+    for confirmation. A key that changes after the preview is a conflict, and is not overwritten. So
+    is a deleted key that was recreated, with --only restore. Without --skip-conflicts, the exit
+    code is then 3. GLOB must match the whole key. TIME is, for example, '10m ago', 'yesterday
+    17:00' or ISO 8601.
     """
     ranges = [key is not None, prefix is not None, everything].count(True)
     if ranges > 1 or not (ranges or match):  # --match alone implies a prefix
         raise click.UsageError("give either KEY, --prefix or --everything")
     if "" in (key, prefix):
         raise click.UsageError("KEY or --prefix is empty; name the keys, or use --everything")
-    if with_ttl and from_backup is not None:
-        raise click.UsageError(
-            "--with-ttl requires the cluster's history, so it cannot be combined with "
-            "--from-backup; omit --with-ttl; keys with a TTL are then skipped"
-        )
     name = optional_bytes(key)
     stem = optional_bytes(prefix)
     patterns = [os.fsencode(pattern) for pattern in match]
@@ -122,13 +120,11 @@ def revert(
                 read_progress=show,
             )
         )
-    if not (plan.writes or plan.skipped or plan.warnings):
+    if not (plan.writes or plan.skipped or plan.conflicts or plan.warnings):
         # The plan may be empty because of a mistyped key, prefix or pattern.
         for word in call(lambda kv: _unmatched(kv, name, stem, patterns)):
             earlier = "" if only or exclude else ", now or in the earlier state"
             write_note(f"no key matches {escape(word)}{earlier}")
-    if plan.skipped and from_backup is None and not with_ttl:
-        write_note("keys that had a TTL are skipped unless you add --with-ttl")
     _carry_out(plan, skip_conflicts=skip_conflicts, diff=diff, dry_run=dry_run, yes=yes)
 
 
@@ -160,7 +156,9 @@ def _backup_source(
 
 def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool, yes: bool) -> None:
     """Preview `plan`, confirm it, apply it and report the result."""
-    must_ask = plan.writes > 0 and not (dry_run or yes)
+    recreated = len(plan.conflicts)
+    will_fail = recreated > 0 and not skip_conflicts
+    must_ask = plan.writes > 0 and not (dry_run or yes or will_fail)
     as_json = settings().json
     if must_ask or not as_json:
         if plan.source:
@@ -172,10 +170,10 @@ def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool,
         write_note(f"warning: {warning}")
     if must_ask:
         confirm("Revert these keys?")
-    conflict = _apply(plan, skip_conflicts) if plan.writes and not dry_run else None
+    conflict = _apply(plan, skip_conflicts) if (plan.writes or will_fail) and not dry_run else None
     is_partial = isinstance(conflict, PartlyReverted)
     was_rejected = conflict is not None and not is_partial
-    written = 0 if dry_run or was_rejected else plan.writes - len(plan.conflicts)
+    written = 0 if dry_run or was_rejected else plan.writes + recreated - len(plan.conflicts)
     if as_json:
         _write_json(plan, dry_run, written, diff)
     else:
@@ -230,6 +228,8 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
                 write(f"  {line}")
     if limit and plan.writes + plan.skipped > limit:
         write(f"and {plan.writes + plan.skipped - limit} more; --dry-run lists all")
+    if plan.conflicts:
+        write(f"cannot restore {key_count(len(plan.conflicts))} recreated with another value")
     if plan.expiring:
         write(f"giving {key_count(plan.expiring)} the rest of the earlier TTL")
     if plan.skipped:

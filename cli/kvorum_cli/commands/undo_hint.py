@@ -32,7 +32,7 @@ class UndoHint:
     point: int | datetime | None = None
     """The revision or time to revert to, or None if it is unknown."""
     restores_ttls: bool = False
-    """Whether the cluster records removed TTLs, so that the revert can use ``--with-ttl``."""
+    """Whether the cluster records removed TTLs, so that the revert restores them."""
 
     async def prepare(self, client: AsyncClient) -> None:
         """Record the point to revert to, before the change is made."""
@@ -61,9 +61,7 @@ class UndoHint:
         if not isinstance(self.point, datetime):
             return
         with suppress(KvorumError):  # the delete has succeeded, so the command must not fail
-            events = await client.history(
-                prefix=self.prefix, since=self.point + MICROSECOND, limit=0
-            )
+            events = await client.history(prefix=self.prefix, since=self.point + MICROSECOND)
             # The events are newest first, so `latest` ends before the oldest delete.
             latest = self.point
             deleted = set()
@@ -86,8 +84,6 @@ class UndoHint:
         target = self.point.isoformat() if isinstance(self.point, datetime) else str(self.point)
         words = ["--prefix", os.fsdecode(self.prefix)] if self.prefix else ["--everything"]
         words += self.options
-        if self.restores_ttls:
-            words.append("--with-ttl")
         words += ["--to", target]
         chosen = settings()
         # Unlike the other settings, a namespace is printed even if it comes from the environment.

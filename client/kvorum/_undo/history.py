@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
-from kvorum._io.user_warning import warn_application
 from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._types import Event, Time
 from kvorum_proto.command_pb2 import HistoryEvent
@@ -27,8 +26,8 @@ STALL_CHANGES_MAX = 2000
 BULK_CHANGES_MAX = 100_000
 """The most changes that a bulk change spans, so that a steady load cannot extend it forever."""
 INCOMPLETE = (
-    "is before the retained history, so older changes may be missing from the list; search an "
-    "archive with --from-backup (Python: from_backup)"
+    "is before the retained history; omit --since to list the retained changes, or search an "
+    "archive with --from-backup (Python: since, from_backup)"
 )
 
 Change = tuple[int, HistoryEvent]
@@ -125,17 +124,15 @@ class Selection:
                         f"revision {bound} is in the future{unix_time_hint(bound)}"
                     )
         streams = {group: self._of_group(group, last, limit) for group, last in newest.items()}
-        is_reported = False
 
         async def advance(group: int) -> HistoryEvent | None:
-            nonlocal is_reported
             head = await anext(streams[group], None)
             # The check follows the read, because a compaction may overtake the search.
-            if head is None and not is_reported and await self._lacks_start(group):
-                is_reported = True
+            if head is None and await self._lacks_start(group):
                 since = self.since
                 start = since.isoformat() if isinstance(since, datetime) else f"revision {since}"
-                warn_application(f"{start} {INCOMPLETE}")
+                oldest = await self.timeline.compacted_revision(group)
+                raise Compacted(f"{start} {INCOMPLETE}", oldest)
             return head
 
         heads = {group: head for group in streams if (head := await advance(group))}

@@ -36,7 +36,7 @@ class HistoryMethods(KeyValue):
         since: int | Time | None = None,
         until: int | Time | None = None,
         author: str | None = None,
-        limit: int = 100,
+        limit: int = 0,
         from_backup: str | os.PathLike[str] | None = None,
         timeout: Duration | None = None,
     ) -> tuple[Event, ...]:
@@ -48,8 +48,8 @@ class HistoryMethods(KeyValue):
         Args:
             key: A single key. It may have been deleted.
             prefix: Select the keys with this prefix instead.
-            since: The earliest revision or time to include. If it is before the retained history,
-                the result may be incomplete, which causes a `UserWarning`.
+            since: The earliest revision or time to include. By default, the list starts where the
+                retained history does.
             until: The latest revision or time to include.
             author: Only the changes of this user, of clients without a user (`"(anonymous)"`), or
                 of lease expiries (`"(expired)"`).
@@ -66,7 +66,8 @@ class HistoryMethods(KeyValue):
 
         Raises:
             ArchiveError: The archive is unreadable, or holds several clusters.
-            Compacted: Compaction repeatedly discarded the revisions that were being searched.
+            Compacted: `since` is before the retained history, or compaction repeatedly discarded
+                the revisions that were being searched.
             SeveralPartitions: A bound is a revision and the prefix spans partitions.
 
         Example::

@@ -18,7 +18,6 @@ from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 # The reasons for skipping a key, as they appear in warnings.
 NEW = "did not exist before and will expire"
 REPLACED = "would have expired but got a new TTL or lease"
-KEPT = "changed but kept the same TTL or lease"
 UNKNOWN = (
     f"had a granted or revoked lease, or lost a TTL below feature level {EXPIRY_HISTORY_LEVEL}"
 )
@@ -88,14 +87,12 @@ class RemovedTtls:
     async def deadline_of(self, old: Item | None, new: Item | None) -> int:
         """Return the deadline with which to revert the current `new` to the earlier `old`.
 
-        Return 0 if the key must be skipped. Either `old` has a lease, or `old` is None and `new`
-        has a lease.
+        Return 0 if the key must be skipped. Either `old` has a lease that `new` lacks, or `old` is
+        None and `new` has a lease.
         """
         if old is None:
             assert new is not None, "the key exists in one of the states"
             return self._skip(new.key, NEW)
-        if new is not None and new.lease == old.lease:
-            return self._skip(old.key, KEPT)
         if new is not None and await self.has_expired(old, new):
             return self._skip(old.key, REPLACED)
         removal = await self._removal_of(old)
@@ -104,6 +101,11 @@ class RemovedTtls:
         if removal.revision and not removal.lease:  # the key has expired, which needs no warning
             return 0
         return self._skip(old.key, UNKNOWN)
+
+    async def remaining_deadline(self, old: Item) -> int:
+        """Return the deadline of the removed TTL of `old`, or 0 if it has passed or is unknown."""
+        removal = await self._removal_of(old)
+        return removal.deadline if removal.lease == old.lease else 0
 
     async def has_expired(self, old: Item, new: Item) -> bool:
         """Return whether `old`, which the current `new` has replaced, would have expired."""

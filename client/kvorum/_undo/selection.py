@@ -34,6 +34,7 @@ class RevertSelection:
         self._exclude = _compiled(excluded)
         self.unmatched = self._match | self._exclude
         """The patterns that match none of the keys given to `observe`."""
+        self.has_chosen_actions = only is not None
         self.actions: tuple[str, ...] = WRITES
         if isinstance(only, str):
             self.actions = (only,)
@@ -63,6 +64,15 @@ class RevertSelection:
             self.unmatched = {
                 pattern: matches for pattern, matches in self.unmatched.items() if not matches(key)
             }
+
+    def require_matching_excludes(self) -> None:
+        """Reject an exclusion that has matched no key, because a typo would protect nothing."""
+        for pattern in self._exclude:
+            if pattern in self.unmatched:
+                raise InvalidRequest(
+                    f"no key matches the excluded pattern {repr(pattern)[1:]}; a pattern must "
+                    "match the whole key; correct or omit it"
+                )
 
     def __contains__(self, key: bytes) -> bool:
         _, range_end = self.range

@@ -12,6 +12,7 @@ from kvorum import Client, InvalidRequest, RevertConflict
 from kvorum._kv.timeline import Timeline
 from kvorum_cli.commands.undo_hint import common_prefix, range_prefix
 from kvorum_cli.main import run
+from kvorum_cli.views.output import escape
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster
 
 
@@ -59,13 +60,17 @@ def values(store):
 @pytest.mark.parametrize(
     ("prefix", "count"), [(b"{one}", 1100), (b"wide/", 1100), (b"-it's $HOME *\n\xff", 9)]
 )
-def test_undo_of_delete_restores_all_keys_and_keeps_newer_ones(store, undo_of, prefix, count):
+def test_undo_of_delete_lists_recreated_keys_and_fails(store, undo_of, capsysbinary, prefix, count):
     written = {prefix + b"%d" % number: b"old" for number in range(count)}
     store.put_many(written)
     undo = undo_of("delete", "--prefix", os.fsdecode(prefix))
     assert values(store) == {}
     store.put(prefix + b"0", "newer")
-    assert run(undo) == 0
+    assert run(undo) == 3
+    assert f"conflict\t{escape(prefix)}0\n".encode() in capsysbinary.readouterr().out
+    assert values(store) == {prefix + b"0": b"newer"}
+    assert run([*undo, "--skip-conflicts"]) == 0
+    assert f"reverted {count - 1} keys".encode() in capsysbinary.readouterr().out
     assert values(store) == written | {prefix + b"0": b"newer"}
 
 
@@ -79,12 +84,11 @@ def test_undo_of_import_and_range_delete_restores_the_state(store, undo_of, tmp_
         assert values(store) == {keys[0].encode(): b"old"}
 
 
-def test_undo_of_delete_restores_keys_with_their_remaining_ttl(store, undo_of, capsysbinary):
+def test_undo_of_delete_restores_keys_with_their_remaining_ttl(store, undo_of):
     for number in range(20):
         store.put(f"session/{number}", "", ttl=3600)
     undo = undo_of("delete", "--prefix", "session/")
-    assert run([word for word in undo if word != "--with-ttl"]) == 0
-    assert b"skipped unless you add --with-ttl" in capsysbinary.readouterr().err
+    assert run([*undo, "--without-ttl"]) == 0
     assert values(store) == {}
     assert run(undo) == 0
     remaining = [store.lease_info(item.lease).remaining for item in store.scan()]
@@ -105,7 +109,7 @@ def test_undo_restores_a_value_that_is_too_large_for_a_transaction(store, undo_o
     written = store.put("large/3", bytes(3 << 20), ttl=3600)
     expected = values(store)
     undo = undo_of("delete", "--prefix", "large/")
-    outdated = store.revert("large/3", to=written.revision, with_ttl=True, dry_run=True)
+    outdated = store.revert("large/3", to=written.revision, dry_run=True)
     assert run(undo) == 0
     assert values(store) == expected
     assert store.get("large/3").lease
@@ -158,4 +162,3 @@ def test_hint_below_level_8_states_that_it_omits_ttls(tmp_path, capsys):
         assert run([*options, "delete", "--prefix", "session/"]) == 0
     hint = capsys.readouterr().err
     assert "to undo, except for keys with a TTL: kvorum revert" in hint
-    assert "--with-ttl" not in hint

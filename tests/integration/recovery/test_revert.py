@@ -133,7 +133,7 @@ async def test_revert_is_watched_skips_leases_and_can_be_reverted(kv):
     await kv.put("r/session", "2", ttl=500)
     mistaken, state = now(), await values(kv, "r")
     async with kv.lock("r/lock") as lock, kv.watch(prefix="r/") as watch:
-        done = await kv.revert(prefix="r/", to=before)
+        done = await kv.revert(prefix="r/", to=before, with_ttl=False)
         assert {(await watch.next()).key for _ in range(3)} == {b"r/gone", b"r/changed", b"r/new"}
         assert not lock.lost.is_set()
     assert done.atomic
@@ -307,8 +307,8 @@ async def test_partial_backup_is_marked_and_its_revert_keeps_other_partitions(kv
     assert await values(kv, "p/") == written | kept
 
 
-@pytest.mark.parametrize(("omitted", "warnings"), [(None, 1), ({}, 0)], ids=["old", "marked whole"])
-async def test_partition_empty_only_in_unmarked_backup_is_reported(kv, omitted, warnings):
+@pytest.mark.parametrize("omitted", [None, {}], ids=["old", "marked whole"])
+async def test_partition_empty_only_in_unmarked_backup_requires_explicit_deletes(kv, omitted):
     written, file = await filled(kv, b"p/", 30), io.BytesIO()
     first = [encode_item(key, b"", 2, 2, 1, 0) for key in written if partition_of(key, 2) == 0]
     writer = BackupWriter(file.write)
@@ -317,10 +317,13 @@ async def test_partition_empty_only_in_unmarked_backup_is_reported(kv, omitted, 
     writer.items(len(first), b"".join(first))
     writer.group(BackupGroup(group=2))
     writer.finish()
-    plan = await kv.revert(prefix="p/", from_backup=file, dry_run=True)
-    assert plan.deleted == 30 - len(first)
-    expected = f"partition 2 is empty in the backup, so the revert deletes {plan.deleted} "
-    assert [one.startswith(expected) for one in plan.warnings] == [True] * warnings
+    only = None
+    if omitted is None:
+        with pytest.raises(InvalidRequest, match="partition 2 is empty in the backup"):
+            await kv.revert(prefix="p/", from_backup=io.BytesIO(file.getvalue()))
+        only = revert_selection.WRITES
+    plan = await kv.revert(prefix="p/", from_backup=file, only=only, dry_run=True)
+    assert (plan.deleted, plan.warnings) == (30 - len(first), ())
 
 
 def test_command_previews_asks_and_reports_conflicts(kvorum, store, monkeypatch):
@@ -498,14 +501,15 @@ def test_export_of_the_past_reports_keys_whose_lease_has_ended(store, cluster, c
         ({"prefix": "s/", "only": revert_selection.WRITES}, "a/count a/gone a/new b/gone"),
         ({"prefix": "s/", "only": "restore"}, "a/gone b/gone"),
         ({"match": ["s/a/n*", "s/b/*"]}, "a/new b/gone"),
-        ({"match": "s/a/*", "exclude": ["*/count", "new"]}, "a/gone a/new"),
+        ({"match": "s/a/*", "exclude": ["*/count"]}, "a/gone a/new"),
         ({"everything": True, "match": "*/b/*"}, "b/gone"),
     ],
 )
 async def test_revert_writes_only_selected_keys(kv, options, expected):
     await kv.put_many(dict.fromkeys(["s/a/gone", "s/b/gone", "s/a/count"], "1"))
     before = now()
-    await kv.delete_range(prefix="s/")
+    await kv.delete("s/a/gone")
+    await kv.delete("s/b/gone")
     await kv.put_many({"s/a/count": "2", "s/a/new": "2"})
     mistaken = await values(kv, "s/")
     plan = await kv.revert(to=before, dry_run=True, **options)

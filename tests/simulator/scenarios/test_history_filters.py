@@ -1,13 +1,12 @@
 """The filters of `history`, and the folding and undoing of bulk changes, on a simulated node."""
 
 import asyncio
-import warnings
 from base64 import b64decode
 from datetime import timedelta
 
 import pytest
 
-from kvorum import InvalidRequest, SeveralPartitions
+from kvorum import Compacted, InvalidRequest, SeveralPartitions
 from kvorum._kv.timeline import Timeline
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
@@ -49,19 +48,28 @@ def test_history_bounds_are_inclusive_and_apply_before_the_limit():
     run_client(program)
 
 
-def test_history_since_compacted_revision_lists_the_retained_changes():
+def test_history_without_a_limit_is_complete():
     async def program(kv):
-        revisions = [(await kv.put("key", "")).revision for _ in range(6)]
-        await kv.compact(revisions[2])
-        with pytest.warns(UserWarning, match=f"revision {revisions[2]} is before the retained"):
-            events = await kv.history("key", since=revisions[2], until=revisions[4])
-        assert [one.revision for one in events] == [revisions[4], revisions[3]]
-        assert await kv.history("key", since=revisions[3], until=revisions[4]) == events
+        revisions = [(await kv.put("key", "")).revision for _ in range(130)][::-1]
+        for selection in ({"key": "key"}, {"prefix": "k", "since": revisions[-1]}):
+            assert [one.revision for one in await kv.history(**selection)] == revisions
 
     run_client(program, partitions=1)
 
 
-def test_history_since_compacted_time_warns_once_and_names_the_archive():
+def test_history_since_compacted_revision_is_rejected():
+    async def program(kv):
+        revisions = [(await kv.put("key", "")).revision for _ in range(6)]
+        await kv.compact(revisions[2])
+        with pytest.raises(Compacted, match=f"revision {revisions[2]} is before the retained"):
+            await kv.history("key", since=revisions[2], until=revisions[4])
+        events = await kv.history("key", since=revisions[3], until=revisions[4])
+        assert [one.revision for one in events] == [revisions[4], revisions[3]]
+
+    run_client(program, partitions=1)
+
+
+def test_history_since_compacted_time_is_rejected_and_names_the_archive():
     async def program(kv):
         for _ in range(3):
             await kv.put_many({f"app/{number}": "" for number in range(20)})
@@ -72,16 +80,15 @@ def test_history_since_compacted_time_warns_once_and_names_the_archive():
         timeline = await Timeline.of(kv._caller, b"app/", b"app0", None, "test")
         for group, revision in (await timeline.now()).items():
             await kv.compact(revision, group=group)
-        with pytest.warns(UserWarning, match="--from-backup") as caught:
-            assert len(await kv.history(prefix="app/", since=early)) < 60
-        assert len(caught) == 1
+        with pytest.raises(Compacted, match="--from-backup"):
+            await kv.history(prefix="app/", since=early)
         await kv.put("app/new", "")
         assert len(await kv.history(prefix="app/", since=times[0] + timedelta(seconds=0.5))) == 1
 
     run_client(program)
 
 
-def test_history_since_time_warns_only_if_undated_changes_may_follow_it():
+def test_history_since_time_is_rejected_only_if_undated_changes_may_follow_it():
     async def program(kv):
         keys = [f"app/{number}" for number in range(12)]
         await kv.put_many(dict.fromkeys(keys, "undated, as after a restore"))
@@ -90,10 +97,9 @@ def test_history_since_time_warns_only_if_undated_changes_may_follow_it():
         await kv.get("any")  # the client learns the level
         point = await kv.restore_point()
         for selection in ({"prefix": "app/"}, *({"key": key} for key in keys)):
-            with pytest.warns(UserWarning, match="before the retained history"):
+            with pytest.raises(Compacted, match="before the retained history"):
                 await kv.history(**selection, since=point - timedelta(hours=1))
-            with warnings.catch_warnings(action="error"):
-                assert not await kv.history(**selection, since=point)
+            assert not await kv.history(**selection, since=point)
 
     run_client(program, level=TIMELINE_LEVEL - 1)
 

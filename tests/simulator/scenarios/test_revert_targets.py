@@ -7,7 +7,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvorum import Compacted, DeleteRange, DiskFull, FutureRevision, SeveralPartitions
+from kvorum import (
+    Compacted,
+    DeleteRange,
+    DiskFull,
+    FutureRevision,
+    InvalidRequest,
+    SeveralPartitions,
+)
 from kvorum._io.transaction_ids import new_identity
 from kvorum._operations import RESERVED, RecipeKey
 from kvorum._transactions.coordinator import Coordinator
@@ -94,14 +101,16 @@ def test_preview_finds_last_author_behind_many_later_changes(monkeypatch):
     run_client(program, partitions=1)
 
 
-def test_preview_warns_about_pattern_that_matches_no_key():
+def test_pattern_that_matches_no_key_is_reported_and_rejected_as_exclusion():
     async def program(kv):
         await kv.put_many({"a/count": "1", "a/same": ""})
         good = await kv.restore_point(prefix="a/")
         await kv.put("a/count", "2")
-        patterns = {"match": ["a/*", "a/tpyo*"], "exclude": ["count", "a/same"]}
-        plan = await kv.revert(**patterns, to=good, dry_run=True)
-        assert [warning.split("'")[1] for warning in plan.warnings] == ["a/tpyo*", "count"]
+        with pytest.raises(InvalidRequest, match="excluded pattern 'count'"):
+            await kv.revert(prefix="a/", exclude=["count", "a/same"], to=good)
+        assert (await kv.get("a/count")).value == b"2"
+        plan = await kv.revert(match=["a/*", "a/tpyo*"], to=good, dry_run=True)
+        assert [warning.split("'")[1] for warning in plan.warnings] == ["a/tpyo*"]
 
     run_client(program)
 

@@ -1,13 +1,12 @@
 """Reverts of keys with a TTL, on a simulated node."""
 
 import asyncio
-import io
 import pickle
 from functools import partial
 
 import pytest
 
-from kvorum import InvalidRequest, RevertConflict
+from kvorum import RevertConflict
 from kvorum._undo.removed_ttls import TtlClock
 from tests.simulator.scenarios.process_cluster import run_client
 
@@ -41,9 +40,9 @@ def test_deleted_and_overwritten_keys_get_their_remaining_time(partitions):
         await kv.delete_range(prefix="s/")
         await kv.put("s/overwritten", "new")
         await asyncio.sleep(10)
-        released = await kv.revert(prefix="s/", to=point, dry_run=True)
-        assert (released.writes, released.skipped) == (0, 7)
-        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
+        without = await kv.revert(prefix="s/", to=point, with_ttl=False, dry_run=True)
+        assert (without.writes, without.skipped) == (0, 7)
+        plan = await kv.revert(prefix="s/", to=point, dry_run=True)
         assert (plan.restored, plan.changed, plan.expiring, plan.skipped) == (3, 1, 4, 3)
         await asyncio.sleep(10)
         await kv.apply_revert(pickle.loads(pickle.dumps(plan)))
@@ -70,10 +69,9 @@ def test_revert_explains_each_skipped_key_that_has_not_expired():
         await kv.increment("s/counter")
         await kv.put("s/new", "", ttl=100)
         await asyncio.sleep(5)
-        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
-        assert (plan.writes, plan.skipped) == (0, 5)
+        plan = await kv.revert(prefix="s/", to=point, dry_run=True)
+        assert (plan.writes, plan.skipped) == (1, 4)
         assert plan.warnings == (
-            "skipping 1 key that changed but kept the same TTL or lease, such as 's/counter'",
             "skipping 1 key that had a granted or revoked lease, or lost a TTL below feature "
             "level 8, such as 's/granted'",
             "skipping 1 key that did not exist before and will expire, such as 's/new'",
@@ -91,7 +89,7 @@ def test_permanent_value_of_a_key_that_would_have_expired_is_deleted():
         await kv.put("s/refreshed", "new", ttl=100)
         await asyncio.sleep(10)
         await kv.put("s/recreated", "new")
-        revert = partial(kv.revert, prefix="s/", to=point, with_ttl=True, dry_run=True)
+        revert = partial(kv.revert, prefix="s/", to=point, dry_run=True)
         assert not (await revert(only="change")).writes
         plan = await revert()
         assert (plan.writes, plan.deleted) == (2, 2)
@@ -114,7 +112,7 @@ def test_same_value_is_reverted_only_if_its_ttl_was_shortened():
         await kv.put("s/shortened", "same", ttl=20)
         await kv.put("s/refreshed", "same", ttl=100)
         for writes in (1, 0):
-            assert (await kv.revert(prefix="s/", to=point, with_ttl=True)).writes == writes
+            assert (await kv.revert(prefix="s/", to=point)).writes == writes
         assert await remaining(kv, "s/shortened") == pytest.approx(90, abs=1)
         assert await remaining(kv, "s/refreshed") == pytest.approx(100, abs=1)
 
@@ -133,7 +131,7 @@ def test_ttl_that_was_shortened_after_another_change_is_reverted(earlier_ttl):
             await kv.delete("s/key")
         await kv.put("s/key", "same", ttl=20)
         for writes in (1, 0):
-            assert (await kv.revert(prefix="s/", to=point, with_ttl=True)).writes == writes
+            assert (await kv.revert(prefix="s/", to=point)).writes == writes
         assert await remaining(kv, "s/key") == pytest.approx(90, abs=1)
 
     run_client(program)
@@ -147,8 +145,8 @@ def test_key_that_expires_after_the_preview_is_not_revived():
         point = await kv.restore_point(prefix="s/")
         await kv.delete_range(prefix="s/")
         await kv.put("s/overwritten", "permanent")
-        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
-        alone = await kv.revert("s/short", to=point, with_ttl=True, dry_run=True)
+        plan = await kv.revert(prefix="s/", to=point, dry_run=True)
+        alone = await kv.revert("s/short", to=point, dry_run=True)
         assert (plan.writes, alone.writes) == (3, 1)
         await asyncio.sleep(4.5)
         await kv.apply_revert(alone)
@@ -164,10 +162,67 @@ def test_permanent_write_of_the_same_value_after_the_preview_is_a_conflict():
     async def program(kv):
         written = await kv.put("s/key", "same", ttl=100)
         await kv.delete("s/key")
-        plan = await kv.revert("s/key", to=written.revision, with_ttl=True, dry_run=True)
+        plan = await kv.revert("s/key", to=written.revision, dry_run=True)
         await kv.put("s/key", "same")
         with pytest.raises(RevertConflict):
             await kv.apply_revert(plan)
+
+    run_client(program)
+
+
+@pytest.mark.parametrize("selection", [{"prefix": "s/"}, {"key": "s/own"}, {"key": "s/granted"}])
+def test_edit_that_kept_the_lease_is_reverted_and_keeps_it(selection):
+    async def program(kv):
+        await kv.put("s/own", "old", ttl=100)
+        await kv.put("s/granted", "old", lease=await kv.grant_lease(ttl=100))
+        before = [(item.value, item.lease) async for item in kv.scan(prefix="s/")]
+        point = await kv.restore_point(prefix="s/")
+        for key in [selection["key"]] if "key" in selection else await keys(kv):
+            await kv.compare_and_set(key, "new", expected="old")
+        await asyncio.sleep(10)
+        plan = await kv.revert(**selection, to=point)
+        assert [(item.value, item.lease) async for item in kv.scan(prefix="s/")] == before
+        assert await remaining(kv, "s/own") == pytest.approx(90, abs=1)
+        await kv.apply_revert(plan)  # a retry finds its own writes
+
+    run_client(program, partitions=1)
+
+
+def test_edited_key_that_expires_after_the_preview_is_neither_revived_nor_a_conflict():
+    async def program(kv):
+        await kv.increment("s/short", ttl=5)
+        await kv.put("s/plain", "old")
+        point = await kv.restore_point(prefix="s/")
+        await kv.increment("s/short")
+        await kv.put("s/plain", "new")
+        plan = await kv.revert(prefix="s/", to=point, dry_run=True)
+        assert plan.changed == 2
+        await asyncio.sleep(10)
+        await kv.apply_revert(plan)
+        assert [item.value async for item in kv.scan(prefix="s/")] == [b"old"]
+
+    run_client(program)
+
+
+def test_restore_conflicts_only_with_recreated_keys_that_would_still_exist():
+    async def program(kv):
+        await kv.put_many(dict.fromkeys(["s/plain", "s/same", "s/edited", "s/gone"], "old"))
+        await kv.put("s/long", "old", ttl=100)
+        await kv.put("s/short", "old", ttl=5)
+        point = await kv.restore_point(prefix="s/")
+        for name in ("plain", "same", "gone", "long", "short"):
+            await kv.delete(f"s/{name}")
+        await kv.put_many(dict.fromkeys(["s/plain", "s/edited", "s/long", "s/short"], "new"))
+        await kv.put("s/same", "old")
+        await asyncio.sleep(10)
+        revert = partial(kv.revert, prefix="s/", to=point, only="restore")
+        with pytest.raises(RevertConflict, match="--skip-conflicts") as raised:
+            await revert()
+        assert raised.value.keys == (b"s/long", b"s/plain")
+        assert await kv.get("s/gone") is None
+        done = await revert(skip_conflicts=True)
+        assert (done.restored, done.conflicts) == (1, raised.value.keys)
+        assert (await kv.get("s/plain")).value == b"new"
 
     run_client(program)
 
@@ -176,7 +231,7 @@ def test_released_lock_is_not_revived():
     async def program(kv):
         async with kv.lock("job"):
             point = await kv.restore_point(prefix="")
-        assert (await kv.revert(everything=True, to=point, with_ttl=True)).writes == 0
+        assert (await kv.revert(everything=True, to=point)).writes == 0
         assert not await kv.lock("job").locked()
 
     run_client(program)
@@ -187,12 +242,8 @@ def test_revert_below_level_8_warns_that_it_skips_ttls():
         await kv.put("s/key", "", ttl=100)
         point = await kv.restore_point(prefix="s/")
         await kv.delete_range(prefix="s/")
-        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
+        plan = await kv.revert(prefix="s/", to=point, dry_run=True)
         assert (plan.writes, plan.skipped) == (0, 1)
         assert "only from feature level 8" in plan.warnings[0]
-        with pytest.raises(
-            InvalidRequest, match="cannot be combined with from_backup; omit with_ttl"
-        ):
-            await kv.revert(prefix="s/", from_backup=io.BytesIO(), with_ttl=True)
 
     run_client(program, level=7)
