@@ -59,7 +59,9 @@ async def list_keys(
         # A prefix that is empty or has only 0xFF bytes has no upper bound.
         end = prefix_end(prefix) if prefix.strip(b"\xff") else None
         start = prefix if last is None else last + b"\x00"
-        items = client.scan(start, end, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS)
+        items = client.scan(
+            start=start, end=end, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS
+        )
         rows = [_row(LevelEntry(item.key, item)) async for item in items]
     return {"items": rows[:limit], "more": len(rows) > limit}
 
@@ -79,8 +81,8 @@ async def find_keys(
     last = b""
     examined = 0
     async for item in client.scan(
-        start,
-        None if end == TO_THE_END else end,
+        start=start,
+        end=None if end == TO_THE_END else end,
         limit=SEARCH_KEYS_MAX,
         keys_only=True,
         max_staleness=0,
@@ -172,7 +174,28 @@ async def write_key(
         raise Conflict(
             "the key already exists; choose another name, or open the key to edit it", None
         )
-    raise Conflict(
+    raise _changed_since(revision)
+
+
+async def restore_expiring(client: AsyncClient, key: bytes, earlier: int, revision: int) -> Json:
+    """Like `write_key`, but write the version at the revision `earlier` with its remaining TTL."""
+    plan = await client.revert(key, to=earlier, only=("restore", "change"), dry_run=True)
+    # The plan fails if the key changes later, so this check leaves no gap.
+    current = await client.get(key)
+    if (current.mod_revision if current else 0) != revision:
+        raise _changed_since(revision)
+    if not plan.writes:
+        raise InvalidRequest(
+            "this version cannot be restored, because it would have expired, belongs to a lease "
+            "that the key has left, or differs only by an earlier expiry; edit the key instead"
+        )
+    await client.apply_revert(plan)
+    (written,) = await client.history(key, limit=1)
+    return {"revision": written.revision}
+
+
+def _changed_since(revision: int) -> Conflict:
+    return Conflict(
         f"nothing was written, because the key was changed or deleted after revision {revision}; "
         "cancel, review the current value and edit again",
         None,

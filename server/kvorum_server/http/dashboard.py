@@ -252,6 +252,9 @@ class Dashboard:
         if request.method == "DELETE":
             return await key_browser.write_key(client, key, None, _integer(request, "revision", 1))
         revision = _integer(request, "revision", 0)
+        if earlier := _integer(request, "expiring_version", 0, default="0"):
+            self._gateway.backend(caller_of(request)).check_credentials(request.path)
+            return await key_browser.restore_expiring(client, key, earlier, revision)
         try:
             value = await BodyReader(request, self._value_bytes_max).read_all()
         except BodyTooLarge:

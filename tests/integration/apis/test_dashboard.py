@@ -396,8 +396,31 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
         await expect(versions).to_contain_text("Sets a TTL")
         await undo.click()
         await restore.click()
-        await expect(versions).to_contain_text("cannot be restored")
+        await expect(versions).to_contain_text("Restored the key")
         assert not (await kv.get("session")).lease
+
+        await kv.put("token", "good", ttl=600)
+        for edit in (
+            lambda: kv.compare_and_set("token", "bad", expected="good"),
+            lambda: kv.put("token", "bad"),
+            lambda: kv.delete("token"),
+        ):
+            await page.goto(f"#/key?key=token&revision={(await edit()).revision}")
+            await expect(versions.locator(".success")).to_have_count(0)
+            await undo.click()
+            await restore.click()
+            await expect(versions).to_contain_text("Restored the key")
+            item = await kv.get("token")
+            assert item.value == b"good"
+            assert 500 < (await kv.lease_info(item.lease, of_key="token")).remaining < 600
+
+        await kv.put("claim", "", lease=await kv.grant_lease(600))
+        await page.goto(f"#/key?key=claim&revision={(await kv.delete('claim')).revision}")
+        await expect(versions.locator(".success")).to_have_count(0)
+        await undo.click()
+        await restore.click()
+        await expect(versions).to_contain_text("cannot be restored")
+        assert await kv.get("claim") is None
 
         await kv.put_many({f"app/{n:02}/{name}": "" for n in range(60) for name in ("host", "id")})
         await page.goto("#/keys?match=*/host")

@@ -51,7 +51,7 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
     const ttls = restoresTtls ? "Keys that had a TTL get their remaining time, unless they would have expired."
       : "Keys that had a TTL are not restored, because the cluster is below feature level 8.";
     if (!await confirmed(`Undo the change of ${counted(count, "key")}${scope}?`, "Undo",
-      element("p", {}, `${effect} ${ttls} Keys that were written again, had a lease, or were created with a TTL are skipped.`))) return;
+      element("p", {}, `${effect} ${ttls} Keys that were written again, left a lease, or were created with a TTL are skipped.`))) return;
     actions.hidden = true;
     update(outcome, element("p", {}, "Undoing …"));
     try {

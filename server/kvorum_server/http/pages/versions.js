@@ -35,8 +35,6 @@ export function versionSection(key, revision, delimiter) {
   const result = element("div");
   const actions = element("p", { class: "buttons" });
   const outcome = element("div", { role: "status" });
-  const offer = (label, target, shown) => (target?.lease
-    ? note(`${label}: a version with a TTL or lease cannot be restored.`) : button(label, () => restore(target, shown)));
 
   async function compare() {
     const against = other.value;
@@ -44,26 +42,27 @@ export function versionSection(key, revision, delimiter) {
     actions.replaceChildren();
     try {
       const [{ item, editable }, { item: current }] = await Promise.all([read(revision), read(0)]);
-      if (editable && item && !isSame(item, current)) actions.append(offer("Restore this version", item, item));
+      if (editable && item && !isSame(item, current)) actions.append(button("Restore this version", () => restore(item, revision, item)));
       const previous = Math.max(1, (item?.revision ?? revision) - 1);
       const before = !against && item?.version === 1 ? null : (await read(against || previous)).item;
       update(result, ...changes(before, item));
       if (editable && !against && !isSame(before, item) && !isSame(before, current))
-        actions.prepend(offer("Undo this write", before, item));
+        actions.prepend(button("Undo this write", () => restore(before, previous, item)));
     } catch (error) {
       update(result, failure(`Cannot compare the versions: ${error.message}.`));
     }
   }
 
-  /** Write the item `target` if the user confirms it and the key has not changed meanwhile. */
-  async function restore(target, shown) {
+  /** Write the item `target`, which was read at `at`, if the user confirms it and the key has not changed meanwhile. */
+  async function restore(target, at, shown) {
     try {
       const { item: current } = await read(0);
       const verb = target ? "Restore" : "Delete";
       const isLater = current?.revision !== shown?.revision;
       const warning = isLater ? [failure("The key was written again later. This also replaces that change.")] : [];
       if (!await confirmed(`${verb} ${escape(key)}?`, verb, ...warning, ...changes(current, target))) return;
-      const written = await request("api/key", { ...query, revision: current?.revision ?? 0, permanent: "" },
+      const expiry = target?.lease ? { expiring_version: at } : { permanent: "" };
+      const written = await request("api/key", { ...query, revision: current?.revision ?? 0, ...expiry },
         target ? { method: "PUT", body: toArray(atob(target.value_base64)) } : { method: "DELETE" });
       update(outcome, success(`${verb}d the key at revision ${written.revision}. `, link("key", { key: escape(key), delimiter }, "Show the key")));
       await compare();
