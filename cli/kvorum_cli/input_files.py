@@ -18,6 +18,17 @@ def input_name(file: str | Path) -> str:
     return "standard input" if str(file) == STANDARD_INPUT else str(file)
 
 
+def is_stream(file: str | Path, opened: BinaryIO) -> bool:
+    """Return whether `file` is standard input or a pipe, which a failed command leaves empty."""
+    return str(file) == STANDARD_INPUT or not opened.seekable()
+
+
+def empty_stream(file: str | Path, remedy: str) -> Stop:
+    return Stop(
+        Exit.USAGE, f"{input_name(file)} is empty; check the preceding command, or {remedy}"
+    )
+
+
 def standard_output(alternative: str = "a file name") -> BinaryIO:
     """Return standard output for data that must not be discarded. Raise Stop if it is closed."""
     if sys.__stdout__ is None:  # `main.py` has replaced `sys.stdout` with the null device

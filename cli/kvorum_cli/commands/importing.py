@@ -23,15 +23,16 @@ from typing import IO
 import click
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, LeaseNotFound, PermissionDenied, Put
+from kvorum_cli.commands.env_files import has_env_name
 from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.commands.key_files import FORMATS, EntryReader, FileEntry
 from kvorum_cli.commands.kv import quoted_key
 from kvorum_cli.commands.progress import Show, progress_bar
 from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.input_files import input_name, open_input
+from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
 from kvorum_cli.settings import Command, call, settings
-from kvorum_cli.views.output import key_count, write_json, write_line, write_note
+from kvorum_cli.views.output import key_count, write_json, write_line
 
 BATCH_ENTRIES_MAX = 256
 BATCH_BYTES_MAX = 4 << 20
@@ -44,7 +45,7 @@ BATCH_BYTES_MAX = 4 << 20
     kvorum import keys.jsonl --dry-run
     kvorum import keys.jsonl --strip-prefix staging/ --add-prefix production/
     kvorum import .env --add-prefix shop/
-    set -o pipefail; etcdctl get '' --prefix -w json | kvorum import -
+    etcdctl get '' --prefix -w json | kvorum import - --leased skip
     """,
 )
 @click.argument("file")
@@ -58,7 +59,13 @@ BATCH_BYTES_MAX = 4 << 20
 @click.option(
     "--format", "file_format", type=click.Choice(FORMATS), help="Format of FILE. [detected]"
 )
-@click.option("--allow-partial", is_flag=True, help="Accept a file without the export's last line.")
+@click.option("--allow-partial", is_flag=True, help="Accept part of an export, or an empty pipe.")
+@click.option(
+    "--leased",
+    type=click.Choice(["skip", "permanent"]),
+    help="How to import keys with a lease but no TTL.",
+)
+@click.option("--drop-flags", is_flag=True, help="Import Consul's keys without their flags.")
 @click.option("--dry-run", is_flag=True, help="Check FILE and count existing keys; write nothing.")
 def import_(
     file: str,
@@ -66,30 +73,38 @@ def import_(
     add_prefix: str,
     file_format: str | None,
     allow_partial: bool,
+    leased: str | None,
+    drop_flags: bool,
     dry_run: bool,
 ) -> None:
     """Write the keys in FILE to the cluster.
 
     FILE, or '-' for standard input, is the output of 'kvorum export', 'kvorum scan -o json',
-    'etcdctl get -w json' or 'consul kv export', or a .env file, whose variables are not expanded.
-    Existing keys are overwritten. The whole input is checked before the first write. The writes are
-    not atomic; after an error, run the command again.
+    'etcdctl get -w json' or 'consul kv export', or a .env file, which python-dotenv reads and
+    expands. Existing keys are overwritten. The whole input is checked before the first write. The
+    writes are not atomic; after an error, run the command again.
     """
     name = input_name(file)
     with tempfile.TemporaryFile() as temporary:
         spool = Spool(temporary)
         try:
             with open_input(file) as opened:
-                reader = EntryReader(opened, file_format, allow_partial=allow_partial)
+                reader = EntryReader(
+                    opened,
+                    file_format,
+                    may_be_env=file == "-" or has_env_name(file),
+                    allow_partial=allow_partial,
+                    leased=leased,
+                    drop_flags=drop_flags,
+                )
+                # An empty file is valid, because it is the export of an empty range.
+                if reader.is_empty and is_stream(file, opened) and not allow_partial:
+                    raise empty_stream(file, "use --allow-partial")
                 old = os.fsencode(strip_prefix)
                 new = os.fsencode(add_prefix)
                 # In a pipeline, the preceding command may be drawing its own progress bar.
                 with progress_bar("checking", hidden=not opened.seekable()) as show:
                     _read(reader, spool, old, new, show)
-            if not spool.count:
-                write_note(f"{name} contains no keys; check the command that produced it")
-            for warning, line in reader.warnings.items():
-                write_note(f"{name}, line {line}: {warning}")
             if dry_run:
                 _report_dry_run(spool.count, call(lambda client: _count_existing(client, spool)))
             else:

@@ -25,8 +25,8 @@ INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the
 """
 FIRST_ENDING = " \t }"
 LAST_ENDING = "\t \t}"
-"""How the lines of the first and the last entry of an export end. A file that has only the first
-ending is truncated.
+"""How the lines of the first and the last entry of an export end. A file that has only one of
+the endings is incomplete.
 
 The markers are whitespace inside the JSON object. A separate trailer line would break scripts that
 expect a key in every line, and release 0.3.0 would reject an additional field.
@@ -42,7 +42,7 @@ _CONSUL_METADATA = frozenset({"flags", "namespace", "partition"})
 _ENTRY_START = re.compile(r'\{\s*"(key|value)"')
 _SOURCES = (
     "the input must come from 'kvorum export', 'kvorum scan -o json', 'etcdctl get -w json' or "
-    "'consul kv export', or be a .env file"
+    "'consul kv export'"
 )
 
 Fields = dict[str, Any]
@@ -126,31 +126,59 @@ class ExportWriter:
 class EntryReader:
     """Iterates over `(line number, entry)` for each key in a file. Raises `InputError`.
 
-    `file_format` is one of `FORMATS`, or None to detect it.
+    `file_format` is one of `FORMATS`, or None to detect it. Other formats resemble a .env file, so
+    it is detected only with `may_be_env`. The remaining arguments are options of the command.
     """
 
     def __init__(
-        self, file: BinaryIO, file_format: str | None = None, *, allow_partial: bool = False
+        self,
+        file: BinaryIO,
+        file_format: str | None = None,
+        *,
+        may_be_env: bool = False,
+        allow_partial: bool = False,
+        leased: str | None = None,
+        drop_flags: bool = False,
     ) -> None:
         self._stream = JsonStream(file)
         self._format = self._given_format = file_format
+        self._may_be_env = may_be_env
         self._allow_partial = allow_partial
-        self._is_pipe = not file.seekable()
-        self.warnings: dict[str, int] = {}
-        """Each kind of information that an import would lose, and the first line that has it."""
+        self._leased = leased
+        self._drop_flags = drop_flags
+        self.is_empty = not self._stream.peek()
 
     def __iter__(self) -> Iterator[tuple[int, FileEntry]]:
         # No line of a .env file starts like a JSON object or array.
-        is_json = self._stream.peek() in ("{", "[")
-        if self._format == "env" or not (self._format or is_json):
+        is_other = self._format is None and self._stream.peek() not in ("{", "[", "")
+        if self._format == "env" or (is_other and self._may_be_env):
             return self._variables()
-        return self._json_entries()
+        if is_other:
+            raise InputError(
+                self._stream.line,
+                f"the file is not JSON; {_SOURCES}; for a .env file, use --format env",
+            )
+        return self._checked_leases(self._json_entries())
 
     def _variables(self) -> Iterator[tuple[int, FileEntry]]:
         first_line = self._stream.line
-        remedy = f"check its name and its quotes; {_SOURCES}"
-        for line, name, value in read_env(self._stream.rest(), first_line, remedy):
+        for line, name, value in read_env(self._stream.rest(), first_line):
             yield line, FileEntry(name, value)
+
+    def _checked_leases(
+        self, entries: Iterator[tuple[int, FileEntry]]
+    ) -> Iterator[tuple[int, FileEntry]]:
+        for line, entry in entries:
+            if entry.ttl or not entry.lease:
+                yield line, entry
+            elif self._leased == "permanent":
+                yield line, entry._replace(lease="")
+            elif self._leased is None:
+                raise InputError(
+                    line,
+                    "the key has a lease, but the input lacks its TTL; use --leased skip or "
+                    "--leased permanent, or copy leases with 'kvorum export' or 'kvorum mirror'",
+                )
 
     def _json_entries(self) -> Iterator[tuple[int, FileEntry]]:
         stream = self._stream
@@ -173,17 +201,12 @@ class EntryReader:
                 yield from self._object()
             else:
                 raise InputError(line, f"expected a JSON object, but found {first!r}; {_SOURCES}")
-        if unfinished <= 0 or self._allow_partial:
-            return
-        # An export that fails or is killed does not end with a complete entry. In a pipe, a filter
-        # such as grep must therefore have removed the last line.
-        if self._is_pipe:
-            self.warnings["the export lacks its last line; assuming that it was filtered"] = line
-        else:
+        if unfinished and not self._allow_partial:
             raise InputError(
                 line,
-                "the export is truncated: its last line is missing; export the keys again, or use "
-                "--allow-partial if you removed lines on purpose",
+                f"the export is truncated: its {'last' if unfinished > 0 else 'first'} line is "
+                "missing; export the keys again, or use --allow-partial if you removed lines on "
+                "purpose",
             )
 
     def _elements(self) -> Iterator[tuple[int, Fields]]:
@@ -274,8 +297,12 @@ class EntryReader:
                 fields[name] = stream.value()
             if len(fields) > len(_FIELDS | _METADATA):
                 break  # too many for any format; `_entry` names one of the unknown fields
-        if fields.get("more") is True:
-            self.warnings.setdefault("etcdctl listed only part of the range (--limit)", line)
+        if fields.get("more") is True and not self._allow_partial:
+            raise InputError(
+                line,
+                "etcdctl listed only part of the range; run it without --limit, or use "
+                "--allow-partial",
+            )
         # etcdctl omits "kvs" if the range is empty.
         if not has_array and set(fields) != {"header"}:
             yield self._top_level_entry(line, fields)
@@ -316,8 +343,10 @@ class EntryReader:
                 fields["value"] = ""
         if file_format == "etcd":
             fields["key_encoding"] = "base64"
-        if fields.get("flags"):
-            self.warnings.setdefault("Consul's flags are not imported", line)
+        if fields.get("flags") and not self._drop_flags:
+            raise InputError(
+                line, "the key has Consul flags, which kvorum cannot store; use --drop-flags"
+            )
         unknown = fields.keys() - _FIELDS - _METADATA
         if file_format == "consul":
             unknown -= _CONSUL_METADATA
@@ -330,20 +359,13 @@ class EntryReader:
         key = _bytes_of(line, fields, "key")
         value = _bytes_of(line, fields, "value")
         ttl = fields.get("ttl")
-        lease = fields.get("lease")
-        if ttl is None:
-            if lease:
-                self.warnings.setdefault(
-                    "keys with a lease but no ttl are imported without expiry", line
-                )
-            return line, FileEntry(key, value)
-        if type(ttl) not in (int, float) or not 0 < ttl <= TTL_SECONDS_MAX:
+        if ttl is not None and (type(ttl) not in (int, float) or not 0 < ttl <= TTL_SECONDS_MAX):
             raise InputError(
                 line,
                 f'"ttl" is {_shown(ttl)}; give a positive number of seconds without quotes, or '
                 "omit the field",
             )
-        return line, FileEntry(key, value, ttl, str(lease or ""))
+        return line, FileEntry(key, value, ttl, str(fields.get("lease") or ""))
 
 
 def _as_fields(line: int, value: object) -> Fields:

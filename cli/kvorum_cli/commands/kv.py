@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import sys
-import warnings
 from datetime import datetime
 from typing import Any
 
@@ -24,11 +23,11 @@ from kvorum import (
     Item,
     PutResult,
 )
-from kvorum_cli.commands.env_files import env_line
+from kvorum_cli.commands.env_files import READERS, env_line
 from kvorum_cli.commands.undo_hint import UndoHint, range_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
-from kvorum_cli.input_files import input_name, open_input
+from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
 from kvorum_cli.internals import REQUEST_BYTES_CEILING, delete_atomically
 from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
@@ -126,7 +125,7 @@ def put(
     """Set KEY to VALUE and print the new revision.
 
     If VALUE is '-', it is read from standard input. Input is stored unchanged, including a trailing
-    newline. A put without --ttl or --lease makes KEY permanent.
+    newline, and must not be empty. A put without --ttl or --lease makes KEY permanent.
     """
     content = read_value("VALUE", value, "--file", file)
     if content is None:
@@ -203,6 +202,8 @@ def delete(
         raise click.UsageError("--range-end requires KEY and cannot be used with --prefix")
     if prefix == "":
         raise click.UsageError("an empty --prefix would delete every key: give a non-empty prefix")
+    if range_end is not None and "" in (key, range_end):
+        raise click.UsageError("KEY or --range-end is empty; give both bounds of the range")
     if key is not None and range_end is None:
         _delete_one(key, holding)
         return
@@ -276,6 +277,9 @@ def _delete_one(key: str, holding: list[Fence] | None) -> None:
 @click.option("--keys-only", is_flag=True, help="Omit the values.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
 @click.option("--env", is_flag=True, help="Print NAME='VALUE', where NAME omits the prefix.")
+@click.option(
+    "--env-reader", type=click.Choice(READERS), help="Quote for this reader only. [for both]"
+)
 @at_option
 @stale_option
 def scan(
@@ -288,6 +292,7 @@ def scan(
     keys_only: bool,
     count: bool,
     env: bool,
+    env_reader: str | None,
     at: int | datetime | None,
     stale: float | None,
 ) -> None:
@@ -296,11 +301,14 @@ def scan(
     Prints one line per item: key, tab, value. Newlines, tabs, backslashes and non-text bytes are
     escaped as \\n, \\t, \\\\ and \\xff. Use --output json to get the exact bytes.
 
-    With --env, prints a .env file that sh can source and 'kvorum import' reads. If a key is not a
-    valid name or a value is not text, prints nothing and exits with 5.
+    With --env, prints a .env file for sh and for python-dotenv, which 'kvorum import' uses. Prints
+    nothing and fails if no key matches, a key is not a valid name, a value is not text, or the two
+    readers need different quoting.
 
     A scan of any size reads one consistent snapshot of each partition.
     """
+    if env_reader and not env:
+        raise click.UsageError("--env-reader requires --env")
     if env and (count or keys_only or settings().json):
         raise click.UsageError("--env cannot be combined with --count, --keys-only or -o json")
     if prefix is not None and (start is not None or end is not None):
@@ -314,10 +322,10 @@ def scan(
 
     async def count_keys(client: AsyncClient) -> int:
         if pattern is None:
-            return await client.count(first, last, prefix=stem, max_staleness=stale)
+            return await client.count(start=first, end=last, prefix=stem, max_staleness=stale)
         total = 0
         async for _ in client.scan(
-            first, last, prefix=stem, match=pattern, keys_only=True, max_staleness=stale
+            start=first, end=last, prefix=stem, match=pattern, keys_only=True, max_staleness=stale
         ):
             total += 1
         return total
@@ -332,10 +340,10 @@ def scan(
         return
 
     async def print_items(client: AsyncClient) -> None:
-        printer = _EnvItems(stem or b"") if env else _printer_of_items(keys_only)
+        printer = _EnvItems(stem or b"", env_reader) if env else _printer_of_items(keys_only)
         async for item in client.scan(
-            first,
-            last,
+            start=first,
+            end=last,
             prefix=stem,
             match=pattern,
             limit=limit or 0,
@@ -364,21 +372,23 @@ def _printer_of_items(keys_only: bool) -> _TextItems | _JsonItems:
 class _EnvItems:
     """Prints only after the last item, so that a failed scan yields no partial configuration."""
 
-    def __init__(self, prefix: bytes) -> None:
+    def __init__(self, prefix: bytes, reader: str | None) -> None:
         self._prefix = prefix
+        self._reader = reader
         self._lines: list[str] = []
 
     def add(self, item: Item) -> None:
         try:
-            self._lines.append(env_line(item.key.removeprefix(self._prefix), item.value) + "\n")
+            line = env_line(item.key.removeprefix(self._prefix), item.value, self._reader)
         except ValueError as error:
             raise Stop(
-                Exit.REFUSED,
-                f"cannot print the key {quoted_key(item.key)} as a variable: {error}; change the "
-                "key, or select others with --prefix or --match",
+                Exit.REFUSED, f"cannot print the key {quoted_key(item.key)} as a variable: {error}"
             ) from None
+        self._lines.append(line + "\n")
 
     def end(self) -> None:
+        if not self._lines:
+            raise Stop(Exit.NOT_FOUND, "no key matches; check the prefix and the namespace")
         write_all(sys.stdout.buffer, "".join(self._lines).encode())
 
 
@@ -435,7 +445,7 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
 @click.option(
     "--keep-ttl/--no-keep-ttl",
     default=None,
-    help="Keep or remove KEY's ttl or lease. [remove, with a warning]",
+    help="Keep or remove KEY's ttl or lease. [keep, unless --ttl is given]",
 )
 @holding_option
 def cas(
@@ -468,8 +478,9 @@ def cas(
     if content is None:
         raise click.UsageError("the new value is missing: give --set or --set-file")
     name = os.fsencode(key)
+    keeps = ttl is None and keep_ttl is not False
     done = call(
-        lambda client: _compare_and_set(client, name, content, expected, ttl, keep_ttl, holding),
+        lambda client: _compare_and_set(client, name, content, expected, ttl, keeps, holding),
         quoted_key(key),
     )
     _print_revision(done)
@@ -481,14 +492,13 @@ async def _compare_and_set(
     value: bytes,
     expected: bytes | None,
     ttl: float | None,
-    keep_ttl: bool | None,
+    keep_ttl: bool,
     holding: list[Fence] | None,
 ) -> PutResult:
     try:
-        with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
-            done = await client.compare_and_set(
-                key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl, holding=holding
-            )
+        return await client.compare_and_set(
+            key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl, holding=holding
+        )
     except Conflict as conflict:
         current = conflict.current
         if current is None:
@@ -499,14 +509,6 @@ async def _compare_and_set(
             state = f"has {_shorten(current.value)} at revision {current.mod_revision}"
         line = f"conflict: {quoted_key(key)} {state}; nothing was changed"
         raise Stop(Exit.CONFLICT, line) from None
-    # The only UserWarning of `compare_and_set` reports a removed expiry. Its text names the SDK's
-    # parameters, so print one that names the options instead.
-    if any(warning.category is UserWarning for warning in caught):
-        write_note(
-            f"key {quoted_key(key)} had a ttl or lease and now no longer expires; use --keep-ttl "
-            "to keep the expiry, or --no-keep-ttl to remove it without this warning"
-        )
-    return done
 
 
 @click.command(
@@ -558,21 +560,21 @@ def read_value(argument: str, value: str | None, option: str, file: str | None) 
     """
     if value is not None and file is not None:
         raise click.UsageError(f"give either {argument} or {option}, not both")
-    if STANDARD_INPUT in (value, file):
-        if not (content := read_file(STANDARD_INPUT)):
-            write_note(
-                "standard input is empty, so the value is empty; check the preceding command"
-            )
-        return content
-    if file is not None:
-        return read_file(file)
-    return optional_bytes(value)
+    path = STANDARD_INPUT if value == STANDARD_INPUT else file
+    if path is None:
+        return optional_bytes(value)
+    return read_file(path, f"give '' as {argument} for an empty value")
 
 
-def read_file(path: str, bytes_max: int = REQUEST_BYTES_CEILING) -> bytes:
-    """Return the contents of `path` (``-`` is standard input). Raise Stop above `bytes_max`."""
+def read_file(path: str, remedy: str, bytes_max: int = REQUEST_BYTES_CEILING) -> bytes:
+    """Return the contents of `path` (``-`` is standard input).
+
+    Raise Stop above `bytes_max`, or with `remedy` for an empty stream.
+    """
     with open_input(path) as file:
         content = file.read(bytes_max + 1)
+        if not content and is_stream(path, file):
+            raise empty_stream(path, remedy)
     if len(content) > bytes_max:
         name = input_name(path)
         raise Stop(Exit.REFUSED, f"{name} is too large: the limit is {bytes_max >> 20} MiB")

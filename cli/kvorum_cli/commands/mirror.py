@@ -72,7 +72,7 @@ def _side_options(function: Callable[..., None]) -> Callable[..., None]:
 )
 @click.argument("source")
 @click.argument("destination")
-@click.option("--prefix", default="", metavar="PREFIX", help="Only keys with this prefix. [all]")
+@click.option("--prefix", metavar="PREFIX", help="Only keys with this prefix. [all]")
 @click.option(
     "--exclude",
     multiple=True,
@@ -87,7 +87,7 @@ def _side_options(function: Callable[..., None]) -> Callable[..., None]:
     help="Replace or delete keys that other clients have written to the destination.",
 )
 @_side_options
-def mirror(prefix: str, exclude: tuple[str, ...], **options: Any) -> None:
+def mirror(prefix: str | None, exclude: tuple[str, ...], **options: Any) -> None:
     """Copy keys to another cluster and follow their changes.
 
     SOURCE and DESTINATION are comma-separated endpoints: http://HOST:PORT or https://HOST:PORT for
@@ -98,6 +98,9 @@ def mirror(prefix: str, exclude: tuple[str, ...], **options: Any) -> None:
     mirror takes over. Of the global options, only --timeout and --output apply.
     """
     _check_options(options)
+    if prefix == "" and options["overwrite"]:
+        raise click.UsageError("--prefix is empty; omit it to overwrite all keys")
+    prefix = prefix or ""
     scope = Scope(os.fsencode(prefix), tuple(map(_unescaped, exclude)))
     if scope.prefix not in scope:
         raise click.UsageError(

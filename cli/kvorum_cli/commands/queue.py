@@ -97,7 +97,7 @@ def push(name: str, value: str | None, file: str | None, delay: float | None) ->
     cls=Command,
     waits_for="a job",
     examples="""
-    kvorum queue pop mail --retry-delay 1s --deliveries-max 10 -- ./send.sh
+    kvorum queue pop mail --retry-delay 5s --deliveries-max 10 -- ./send.sh
     kvorum queue pop mail --timeout 1
     """,
 )
@@ -108,7 +108,8 @@ def push(name: str, value: str | None, file: str | None, delay: float | None) ->
 @click.option(
     "--retry-delay",
     type=Seconds(zero=True),
-    help="Delay the job if COMMAND fails. The delay doubles with each delivery.",
+    default="1s",
+    help="Delay the job if COMMAND fails. The delay doubles with each delivery. [1s]",
 )
 @click.option(
     "--deliveries-max",
@@ -121,15 +122,15 @@ def pop(
     command: tuple[str, ...],
     ttl: float,
     wait_children: bool,
-    retry_delay: float | None,
+    retry_delay: float,
     deliveries_max: int | None,
 ) -> int:
     """Process the next job of a queue with COMMAND.
 
-    COMMAND reads the job from standard input. If COMMAND fails, the job returns to its original
-    position in the queue, unless --retry-delay or --deliveries-max applies. Without COMMAND, the
-    job is printed and marked as done. Waits for a job, for at most --timeout if given, and exits
-    with 1 if none arrives.
+    COMMAND reads the job from standard input. If COMMAND fails, the job is delayed; with
+    --retry-delay 0, it returns to its original position in the queue. Without COMMAND, the job is
+    printed and marked as done. Waits for a job, for at most --timeout if given, and exits with 1 if
+    none arrives.
 
     COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
     above 1 means that an earlier attempt failed. Every job is processed at least once. COMMAND runs
@@ -140,7 +141,7 @@ def pop(
 
     async def run(client: AsyncClient) -> int:
         source = client.queue(
-            name_of(name), ttl=ttl, retry_delay=retry_delay or 0, deliveries_max=deliveries_max
+            name_of(name), ttl=ttl, retry_delay=retry_delay, deliveries_max=deliveries_max
         )
         job = source.take(timeout=settings().timeout)
         try:
@@ -259,8 +260,10 @@ def _list_queues(limit: int) -> None:
     # One more queue shows whether the list continues.
     found = call(lambda client: client.queues(limit=limit + 1 if limit else 0), "")
     shown = found[: limit or None]
+    has_more = len(shown) < len(found)
     if settings().json:
-        write_json({"queues": [asdict(info) | json_field("name", info.name) for info in shown]})
+        queues = [asdict(info) | json_field("name", info.name) for info in shown]
+        write_json({"queues": queues, "more": has_more})
         return
     table = table_of("NAME", ">WAITING", ">RUNNING", ">DELAYED", ">FAILED", ">CONSUMERS", ">AGE")
     table.columns[0].no_wrap = False
@@ -269,25 +272,27 @@ def _list_queues(limit: int) -> None:
         counts = map(str, astuple(info.counts))
         table.add_row(escape(info.name), *counts, age_text(info.age, info.is_older))
     print_renderables(console(settings().color), table)
-    if len(shown) < len(found):
+    if has_more:
         write_line(f"there are more queues; showing the first {limit}, see --limit")
 
 
 def _list_jobs(name: str, state: JobState | None, limit: int) -> None:
-    def read(convert: Callable[[JobInfo], T]) -> tuple[list[T], QueueCounts]:
-        async def run(client: AsyncClient) -> tuple[list[T], QueueCounts]:
+    def read(convert: Callable[[JobInfo], T]) -> tuple[list[T], bool, QueueCounts]:
+        async def run(client: AsyncClient) -> tuple[list[T], bool, QueueCounts]:
             source = client.queue(name_of(name))
+            # One more job shows whether the list continues.
+            found = source.jobs(state, limit=limit + 1 if limit else 0)
             # Convert each job as it arrives, so that only the printed part of its value is kept.
-            rows = [convert(job) async for job in source.jobs(state, limit=limit)]
-            return rows, await source.counts()
+            rows = [convert(job) async for job in found]
+            return rows[: limit or None], 0 < limit < len(rows), await source.counts()
 
         return call(run, name)
 
     if settings().json:
-        jobs, counts = read(_json)
-        write_json({"jobs": jobs, "counts": asdict(counts)})
+        jobs, has_more, counts = read(_json)
+        write_json({"jobs": jobs, "counts": asdict(counts), "more": has_more})
         return
-    rows, counts = read(_cells)
+    rows, has_more, counts = read(_cells)
     table = table_of(">JOB", "STATE", ">DELIVERIES", "VALUE", "LAST ERROR", "WORKER")
     for column in (table.columns[1], *table.columns[3:]):
         column.no_wrap = False
@@ -296,7 +301,7 @@ def _list_jobs(name: str, state: JobState | None, limit: int) -> None:
         table.add_row(*row)
     print_renderables(console(settings().color), table)
     summary = ", ".join(f"{getattr(counts, state)} {state}" for state in get_args(JobState))
-    rest = f"; showing the first {limit}, see --limit" if rows and len(rows) == limit else ""
+    rest = f"; showing the first {limit}, see --limit" if has_more else ""
     write_line(summary + rest)
 
 

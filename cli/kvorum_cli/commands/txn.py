@@ -41,7 +41,6 @@ from kvorum_cli.views.output import (
     json_item,
     write_json,
     write_line,
-    write_note,
 )
 from kvorum_proto.files.user_files import decode_text
 
@@ -79,7 +78,8 @@ def txn(file: str, holding: list[Fence] | None) -> None:
       put greeting "good bye"     # in quotes: \\" \\\\ \\n \\t \\r \\xNN
       put session/ada on ttl 1m   # or: lease ID
       incr visits by 2 min 0 max 100
-      delete prefix session/      # or: delete KEY, delete from A to B, delete all keys
+      delete prefix session/      # or: delete KEY, delete all keys
+      delete from A to B          # or: from A onward
     else
       get greeting
       scan prefix session/ limit 10 reverse keys-only count
@@ -88,23 +88,19 @@ def txn(file: str, holding: list[Fence] | None) -> None:
         put retries 1
       end
 
-    Values are compared as bytes, not as numbers, so 4 > 29. To keep a number above a bound, use
-    'incr KEY by -30 min 0'. The optional words of scan and incr must be in the order shown.
+    Values are compared as bytes, so < and > reject an unquoted number. To keep a number above a
+    bound, use 'incr KEY by -30 min 0'. The optional words of scan and incr must be in the order
+    shown. A scan that ends before its range does is marked 'and more'. Like 'kvorum put', a put
+    replaces the key's TTL or lease; incr and 'kvorum cas' keep it.
 
     A nested txn requires that all keys are in one partition and fit in one request. Other txns may
     span partitions and be larger.
     Exits with 3 when the conditions did not hold and 'else' ran.
     """
     name = "standard input" if file == STANDARD_INPUT else file
-    warned: set[str] = set()
-
-    def warn_once(line: int, warning: str) -> None:
-        if warning not in warned:
-            warned.add(warning)
-            write_note(f"{name}, line {line}: {warning}")
-
+    data = read_file(file, "give the txn with --file", TEXT_BYTES_MAX)
     try:
-        program = parse(text_of(read_file(file, TEXT_BYTES_MAX), name), warn_once)
+        program = parse(text_of(data, name))
     except TxnSyntaxError as error:
         raise Stop(Exit.USAGE, f"syntax error in {name}, line {error.line}: {error}") from None
     result = call(lambda client: apply_txn(client, program, holding))
@@ -118,13 +114,12 @@ def txn(file: str, holding: list[Fence] | None) -> None:
 
 
 def text_of(data: bytes, name: str) -> str:
-    """Decode `data`. Keep invalid bytes as surrogate escapes, with a warning that cites `name`."""
     try:
         return decode_text(data)
     except ValueError as error:
-        # Only warn: the file may have the wrong encoding, but binary keys and values are valid too.
-        write_note(f"{name}, {error}, unless these bytes are intended: they are used unchanged")
-        return data.decode(errors="surrogateescape")
+        raise Stop(
+            Exit.USAGE, f"{name}, {error}, and write binary data as \\xNN in quotes"
+        ) from None
 
 
 # --- Results ---
@@ -230,8 +225,8 @@ def _json_operation_result(operation: Operation, outcome: OperationResult) -> di
         case ScanResult():
             assert isinstance(operation, Scan), "a result has the type of its operation"
             items = [json_item(item, keys_only=operation.keys_only) for item in outcome.items]
-            more = json_field("next_key", outcome.next_key) if outcome.more else {}
-            return {"items": items, "count": outcome.count, **more}
+            rest = json_field("next_key", outcome.next_key) if outcome.more else {}
+            return {"items": items, "count": outcome.count, "more": outcome.more, **rest}
         case TxnResult():
             assert isinstance(operation, Txn), "a result has the type of its operation"
             return json_result(operation, outcome)

@@ -48,15 +48,15 @@ _FIELDS: Final[dict[str, Callable[[bytes], Field]]] = {
 _HEADINGS: Final = ("when", "then", "else")
 _OPERATIONS: Final = ("put", "get", "delete", "scan", "incr", "txn")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
+_PLAIN_NUMBER = re.compile(r"[+-]?(0|[1-9][0-9]*)(\.[0-9]+)?")
+"""Excludes zero-padded numbers, whose bytes sort in numeric order."""
+_OPEN_QUOTE = re.compile(r'"(?:[^"\\]|\\.)*\\?')
 
 
 DEPTH_MAX: Final = 32
 LINES_MAX: Final = 100_000
 WORDS_MAX: Final = 20
 """Further words of a line are ignored. Valid statements are shorter, so such a line still fails."""
-
-Warn = Callable[[int, str], object]
-"""Receives the line number and the text of a warning."""
 
 
 class TxnSyntaxError(ValueError):
@@ -87,7 +87,6 @@ class Word:
 class Statement:
     line: int
     words: list[Word]
-    warn: Warn
 
     def error(self, message: str) -> TxnSyntaxError:
         return TxnSyntaxError(self.line, message)
@@ -147,8 +146,8 @@ class _Draft:
         return Txn(when=tuple(self.when), then=tuple(self.then), otherwise=tuple(self.otherwise))
 
 
-def parse(text: str, warn: Warn = lambda _line, _text: None) -> Txn:
-    """Parse `text`. Call `warn` for valid input that is probably a mistake.
+def parse(text: str) -> Txn:
+    """Parse `text`.
 
     >>> txn = parse('''
     ... when
@@ -163,7 +162,7 @@ def parse(text: str, warn: Warn = lambda _line, _text: None) -> Txn:
     """
     open_txns = [_Draft(line=1)]
     last = 1
-    for statement in _statements(text, warn):
+    for statement in _statements(text):
         last = statement.line
         draft = open_txns[-1]
         keyword = statement.words[0].keyword
@@ -195,7 +194,7 @@ def parse(text: str, warn: Warn = lambda _line, _text: None) -> Txn:
 # --- Lines and words ---
 
 
-def _statements(text: str, warn: Warn) -> Iterator[Statement]:
+def _statements(text: str) -> Iterator[Statement]:
     if text.count("\n") > LINES_MAX:
         raise TxnSyntaxError(
             LINES_MAX + 1, f"the txn is too long; it may have at most {LINES_MAX} lines"
@@ -204,9 +203,13 @@ def _statements(text: str, warn: Warn) -> Iterator[Statement]:
         words = list(islice(_words(number, line), WORDS_MAX))
         bare = [word.keyword for word in words]
         if any(word.startswith("'") for word in bare) and any(word.endswith("'") for word in bare):
-            warn(number, "single quotes become part of the key or value; quote with double quotes")
+            raise TxnSyntaxError(
+                number,
+                "single quotes do not quote a word; use double quotes, also around a word that "
+                "includes single quotes",
+            )
         if words:
-            yield Statement(number, words, warn)
+            yield Statement(number, words)
 
 
 def _words(number: int, line: str) -> Iterator[Word]:
@@ -217,6 +220,11 @@ def _words(number: int, line: str) -> Iterator[Word]:
         if position == len(line) or line[position] == "#":
             return
         match = _WORD.match(line, position)
+        if match is None and _OPEN_QUOTE.fullmatch(line, position):
+            raise TxnSyntaxError(
+                number,
+                "the line ends inside quotes; close them, and write \\n for a line break",
+            )
         if match is None:
             raise TxnSyntaxError(
                 number,
@@ -315,11 +323,10 @@ def _condition(statement: Statement) -> Compare:
 
 def _compared_value(statement: Statement, relation: str) -> bytes:
     value = statement.take("the value")
-    if relation in ("<", ">") and _INTEGER.fullmatch(value.keyword):
-        statement.warn(
-            statement.line,
-            "warning: values are compared as bytes, so 4 > 29; bound a number with 'incr KEY by N "
-            "min M', or quote the value if you mean text",
+    if relation in ("<", ">") and _PLAIN_NUMBER.fullmatch(value.keyword):
+        raise statement.error(
+            "values are compared as bytes, so 4 > 29; bound a number with 'incr KEY by N min M', "
+            f'or write "{value.text}" in quotes to compare bytes'
         )
     return value.data
 
@@ -380,14 +387,16 @@ def _delete(statement: Statement) -> Operation:
         return Delete(statement.take("the key").data)
     start, end, prefix = bounds
     # No key sorts before 0x01, because keys that start with a zero byte are reserved.
-    is_unbounded = start in (b"", b"\x01") and end is None
-    everything = prefix == b"" or is_unbounded
-    if everything:
-        statement.warn(
-            statement.line,
-            "this range covers every key; write 'delete all keys' if that is intended",
+    if prefix == b"" or (start in (b"", b"\x01") and end is None):
+        raise statement.error(
+            "this range covers every key; write 'delete all keys' if that is intended"
         )
-    return DeleteRange(start=start, end=end, prefix=prefix, everything=everything)
+    if prefix is None and end is None and not statement.take_keyword("onward"):
+        raise statement.error(
+            "the range has no end; add 'to KEY', add 'onward' to delete all later keys, or write "
+            "'delete prefix'"
+        )
+    return DeleteRange(start=start, end=end, prefix=prefix)
 
 
 def _scan(statement: Statement) -> Operation:

@@ -182,7 +182,9 @@ def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_
     job = kvorum.json("queue", "push", "mail", "--file", str(picture))["job"]
     kvorum("queue", "push", "mail", "to: grace")
     work = f"cat > {tmp_path}/copy; echo $KVORUM_JOB $KVORUM_DELIVERIES > {tmp_path}/env"
-    failed = kvorum("queue", "pop", "mail", "--", "sh", "-c", f"{work}; exit 4", code=4)
+    failed = kvorum(
+        "queue", "pop", "mail", "--retry-delay", "0", "--", "sh", "-c", f"{work}; exit 4", code=4
+    )
     assert (
         failed == "kvorum: the command failed with exit code 4, so the job of 'mail' was released "
         "back to the queue\n"

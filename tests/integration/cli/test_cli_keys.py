@@ -17,7 +17,7 @@ from kvorum_cli.commands.key_files import INCOMPLETE_LINE, FileEntry
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.main import cli, run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
-from tests.kit.shell import Shell
+from tests.kit.shell import Shell, started
 
 
 @pytest.fixture(scope="module")
@@ -31,12 +31,6 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 def store(cluster: Cluster) -> Iterator[Client]:
     with Client(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as client:
         yield client
-
-
-def warning_of(kvorum: Shell, *arguments: str) -> str:
-    """Run a command that succeeds, and return its standard error."""
-    assert run(["--endpoints", kvorum.endpoints, *arguments]) == 0
-    return kvorum.capture.readouterr().err.decode()
 
 
 def test_export_and_import_keep_bytes_ttls_and_shared_leases(
@@ -130,9 +124,25 @@ def test_consul_folder_without_flags_needs_format(
     assert [(item.key, item.value) for item in store.scan()] == [(b"host", b"db1")]
 
 
-def test_import_warns_about_an_empty_file(kvorum: Shell, tmp_path: Path) -> None:
-    (tmp_path / "empty").touch()
-    assert "contains no keys" in warning_of(kvorum, "import", str(tmp_path / "empty"))
+def test_import_accepts_the_export_of_an_empty_range(kvorum: Shell, tmp_path: Path) -> None:
+    kvorum("export", str(tmp_path / "empty"))
+    assert kvorum("import", str(tmp_path / "empty")) == "imported 0 keys\n"
+
+
+def test_import_of_a_lease_without_ttl_needs_an_option(
+    kvorum: Shell, store: Client, tmp_path: Path
+) -> None:
+    store.put("plain", "")
+    store.put("session", "", ttl=600)
+    (tmp_path / "scan").write_text(kvorum("scan", "-o", "json"))
+    command = ("import", str(tmp_path / "scan"), "--add-prefix", "new/")
+    assert "--leased skip" in kvorum(*command, code=2)
+    assert store.count(prefix="new/") == 0
+    for choice, keys in (("skip", [b"plain"]), ("permanent", [b"plain", b"session"])):
+        kvorum(*command, "--leased", choice)
+        assert {item.key[4:]: item.lease for item in store.scan(prefix="new/")} == dict.fromkeys(
+            keys, 0
+        )
 
 
 def test_failed_export_leaves_no_file_and_marks_a_pipe(kvorum: Shell, tmp_path: Path) -> None:
@@ -216,26 +226,55 @@ def test_cas_and_incr_set_keep_and_remove_ttl(kvorum: Shell, store: Client) -> N
     kvorum("incr", "n", "--ttl", "500")
     lease = store.get("n").lease
     assert store.lease_info(lease, of_key="n").ttl == 500
-    kvorum("cas", "n", "--expect", "1", "--set", "2", "--keep-ttl")
+    kvorum("cas", "n", "--expect", "1", "--set", "2")
     assert store.get("n").lease == lease
     kvorum("cas", "n", "--expect", "2", "--set", "3", "--ttl", "700")
     assert store.lease_info(store.get("n").lease, of_key="n").ttl == 700
-    warning = warning_of(kvorum, "cas", "n", "--expect", "3", "--set", "4")
-    assert warning.startswith("kvorum: key 'n' had a ttl")
+    kvorum("cas", "n", "--expect", "3", "--set", "4", "--no-keep-ttl")
     assert store.get("n").lease == 0
-    kvorum("cas", "n", "--expect", "4", "--set", "5")
 
 
-@pytest.mark.filterwarnings("error::UserWarning")
-def test_txn_warns_once_about_an_implicit_delete_of_all_keys(
+def test_only_an_explicit_range_deletes_all_later_keys(
     kvorum: Shell, store: Client, tmp_path: Path
 ) -> None:
     file = tmp_path / "txn"
-    for statement, warnings in (('delete prefix ""', 1), ("delete all keys", 0)):
-        store.put_many({"a": "", "b": ""})
+    store.put_many(dict.fromkeys("abc", ""))
+    for statement in ('delete prefix ""', 'delete from ""', "delete from b"):
         file.write_text(f"then\n{statement}")
-        assert warning_of(kvorum, "txn", "--file", str(file)).count("\n") == warnings
-        assert store.count() == 0
+        kvorum("txn", "--file", str(file), code=2)
+    for start, end in (("", "c"), ("a", "")):
+        assert "is empty" in kvorum("delete", start, "--range-end", end, code=2)
+    assert kvorum("scan", "--from", "b", "--keys-only") == "b\nc\n"
+    assert kvorum("scan", "--from", "b", "--count") == "2\n"
+    for statement, left in (("delete from b onward", 1), ("delete all keys", 0)):
+        file.write_text(f"then\n{statement}")
+        kvorum("txn", "--file", str(file))
+        assert store.count() == left
+
+
+def test_mirror_rejects_an_empty_prefix_with_overwrite(cluster: Cluster, capsys) -> None:
+    assert run(["mirror", cluster.endpoints, cluster.endpoints, "--prefix", "", "--overwrite"]) == 2
+    assert "--prefix is empty" in capsys.readouterr().err
+
+
+def test_queue_list_reports_whether_it_continues(kvorum: Shell) -> None:
+    for name in ("mail", "mail", "pictures"):
+        kvorum("queue", "push", name, "job")
+    for arguments, field in (((), "queues"), (("mail",), "jobs")):
+        for limit, count, more in (("1", 1, True), ("2", 2, False), ("0", 2, False)):
+            listed = kvorum.json("queue", "list", *arguments, "--limit", limit)
+            assert (len(listed[field]), listed["more"]) == (count, more)
+    for name in ("mail", "pictures"):
+        kvorum("queue", "clear", name, "--yes")
+
+
+def test_queue_pop_delays_a_failed_job_by_default(kvorum: Shell) -> None:
+    for value in ("malformed", "good"):
+        kvorum("queue", "push", "mail", value)
+    with started(kvorum.endpoints, "queue", "pop", "mail", "--", "false") as worker:
+        assert worker.wait(WAIT_TIMEOUT_SECONDS) == 1
+    assert kvorum("queue", "pop", "mail") == "good\n"
+    kvorum("queue", "clear", "mail", "--yes")
 
 
 def test_history_folds_a_prefix_delete_and_filters(kvorum, store):
@@ -260,7 +299,13 @@ def test_env_file_round_trips_through_a_prefix(kvorum: Shell, tmp_path: Path) ->
     file = tmp_path / ".env"
     file.write_text("export B=it's $5\nA=1 # one\n")
     assert "imported 2 keys" in kvorum("import", str(file), "--add-prefix", "env/")
-    assert kvorum("scan", "--prefix", "env/", "--env") == "A='1'\nB=\"it's \\$5\"\n"
+    scan = ("scan", "--prefix", "env/", "--env")
+    assert "--env-reader" in kvorum(*scan, code=5)
+    assert kvorum(*scan, "--env-reader", "dotenv") == "A='1'\nB='it\\'s $5'\n"
+    assert "no key matches" in kvorum("scan", "--prefix", "typo/", "--env", code=1)
+    properties = file.rename(tmp_path / "shop.properties")
+    assert "--format env" in kvorum("import", str(properties), code=2)
+    assert "imported 2 keys" in kvorum("import", str(properties), "--format", "env")
     kvorum("put", "env/db/host", "db1")
-    assert "env/db/host" in kvorum("scan", "--prefix", "env/", "--env", code=5)
+    assert "env/db/host" in kvorum("scan", "--prefix", "env/", "--match", "*/db/*", "--env", code=5)
     assert "cannot be combined" in kvorum("scan", "--env", "--keys-only", code=2)

@@ -75,7 +75,41 @@ def test_rollback_with_a_failed_read_keeps_the_value(kvorum: Shell) -> None:
     for at, code, value in ((revision + 1000, 5, "new\n"), (revision, 0, "old\n")):
         bash(kvorum, script.replace("--at 5", f"--at {at}"), code)
         assert kvorum("get", "app/name") == value
-    assert "standard input is empty" in bash(kvorum, "false | kvorum put other -")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "put key -",
+        "put key --file /dev/stdin",
+        "cas key --expect old --set -",
+        "cas key --expect-file - --set new",
+        "queue push mail -",
+        "txn",
+        "import -",
+    ],
+)
+def test_empty_standard_input_is_rejected(kvorum: Shell, command: str) -> None:
+    kvorum("put", "key", "old")
+    assert "is empty; check the preceding" in bash(kvorum, f"false | kvorum {command}", code=2)
+    assert (kvorum("get", "key"), kvorum("queue", "size", "mail")) == ("old\n", "0\n")
+
+
+def test_empty_argument_or_file_is_an_empty_value(kvorum: Shell) -> None:
+    Path("empty").touch()
+    kvorum("put", "a", "")
+    kvorum("put", "b", "--file", "empty")
+    assert kvorum("scan") == "a\t\nb\t\n"
+
+
+def test_nginx_script_keeps_the_file_if_the_prefix_is_empty(kvorum: Shell) -> None:
+    page = (DOCS / "guide/watches.md").read_text("utf-8")
+    script = page.partition("#!/bin/sh -eu")[2].partition("nginx -s")[0].replace("/etc/nginx/", "")
+    kvorum("put", "upstream/a", "10.0.0.1:80")
+    bash(kvorum, script)
+    kvorum("delete", "upstream/a")
+    bash(kvorum, script, code=4)
+    assert Path("upstreams.conf").read_text() == "server 10.0.0.1:80;\n"
 
 
 def test_watch_example_loads_the_initial_value_and_skips_deletes(kvorum: Shell) -> None:
@@ -100,10 +134,12 @@ def test_closed_standard_input_is_an_error(monkeypatch: pytest.MonkeyPatch) -> N
             pass
 
 
-def test_filtered_export_is_imported_from_a_pipe(kvorum: Shell) -> None:
+def test_filtered_export_in_a_pipe_needs_allow_partial(kvorum: Shell) -> None:
     for key in ("app/1", "app/2", "other"):
         kvorum("put", key, "1")
-    assert "imported 2 keys" in bash(kvorum, "kvorum export | grep app/ | kvorum import -")
+    script = "kvorum export | grep app/ | kvorum import -"
+    assert "truncated" in bash(kvorum, script, code=2)
+    assert "imported 2 keys" in bash(kvorum, f"{script} --allow-partial")
 
 
 @pytest.mark.parametrize("command", ["backup save -", "export"])

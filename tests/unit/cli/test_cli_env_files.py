@@ -2,6 +2,8 @@
 
 import io
 import subprocess
+import sys
+from contextlib import suppress
 
 import pytest
 from hypothesis import given, settings
@@ -10,6 +12,7 @@ from hypothesis import strategies as st
 from kvorum_cli.commands.env_files import env_line
 from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.commands.key_files import EntryReader
+from kvorum_cli.exits import Stop
 
 FILE = r"""
 # database
@@ -26,24 +29,24 @@ PORT=05432
 """
 EXPECTED = [
     (3, "HOST", "db1"),
-    (4, "URL", "postgres://$USER@${HOST}/a#b"),
+    (4, "URL", "postgres://$USER@db1/a#b"),
     (5, "EMPTY", ""),
     (6, "SPACED", "two words"),
     (7, "SINGLE", r"$1 \n #"),
-    (8, "DOUBLE", 'tab\t "q" $1 \\$2'),
+    (8, "DOUBLE", 'tab\t "q" \\$1 \\$2'),
     (10, "KEY", "first\ngröße"),
     (12, "PORT", "05432"),
 ]
 
 
 def read(data):
-    entries = EntryReader(io.BytesIO(data))
+    entries = EntryReader(io.BytesIO(data), may_be_env=True)
     return [(line, entry.key.decode(), entry.value.decode()) for line, entry in entries]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])
-def test_file_is_read_without_expanding_variables(encoding, ending):
+def test_file_is_read_as_by_python_dotenv(encoding, ending):
     assert read(FILE.replace("\n", ending).encode(encoding)) == EXPECTED
 
 
@@ -58,18 +61,52 @@ def test_unreadable_line_is_reported_with_its_number_but_not_its_value(bad):
     assert "secret" not in str(raised.value)
 
 
+def test_reference_is_expanded_from_earlier_lines_the_environment_or_a_default(monkeypatch):
+    monkeypatch.setenv("OUTER", "o")
+    text = b"# ${NONE}\nA=${LATER:-d}\nLATER=1\nA=${A}${LATER}${OUTER}\n"
+    assert [value for _, _, value in read(text)] == ["d1o", "1"]
+
+
+@pytest.mark.parametrize("line", [b"B=${LATER}", b"B='x${LATER}'", b"A=${LATER}\nB=${A}\nA=2"])
+def test_undefined_reference_is_rejected(line):
+    with pytest.raises(InputError, match=r"\$\{LATER\} is not defined") as raised:
+        read(b"\nA=1\n" + line + b"\nLATER=1\n")
+    assert raised.value.line == 3
+
+
+def test_missing_extra_is_named(monkeypatch):
+    monkeypatch.setitem(sys.modules, "dotenv", None)
+    with pytest.raises(Stop, match=r"kvorum\[dotenv\]"):
+        read(b"A=1")
+
+
+@pytest.mark.parametrize("reader", [None, "sh", "dotenv"])
 @settings(max_examples=40)
 @given(
-    st.lists(st.text("'\"\\$`#\n\t !(){}=anü\u2028\ufeff", max_size=8), min_size=20, max_size=20)
+    st.lists(
+        st.lists(st.sampled_from([*"'\"\\$`#\n\t !(){}=anü\u2028\ufeff", "${", ":-"]), max_size=8),
+        min_size=20,
+        max_size=20,
+    )
 )
-def test_shell_and_import_read_the_printed_values(values):
-    names = [f"V{number}" for number in range(len(values))]
-    lines = (env_line(n.encode(), v.encode()) for n, v in zip(names, values, strict=True))
-    text = "\n".join(lines)
-    assert [value for _, _, value in read(text.encode())] == values
-    script = f"{text}\nprintf '%s\\0' " + " ".join(f'"${name}"' for name in names)
-    printed = subprocess.run(["sh"], input=script.encode(), capture_output=True, check=True).stdout
-    assert printed.decode().split("\0")[:-1] == values
+def test_reader_gets_the_printed_values(reader, parts):
+    values = {f"V{number}": "".join(value) for number, value in enumerate(parts)}
+    lines = {}
+    for name, value in values.items():
+        with suppress(*[] if reader else [ValueError]):
+            lines[name] = env_line(name.encode(), value.encode(), reader)
+    text = "\n".join(lines.values())
+    expected = [values[name] for name in lines]
+    if reader != "sh":
+        assert [value for _, _, value in read(text.encode())] == expected
+    if reader != "dotenv" and lines:
+        script = f"{text}\nprintf '%s\\0' " + " ".join(f'"${name}"' for name in lines)
+        printed = subprocess.check_output(["sh"], input=script.encode())
+        assert printed.decode().split("\0")[:-1] == expected
+
+
+def test_single_backslash_and_dollar_need_no_reader():
+    assert env_line(b"A", rb"^\w+\.org$") == r"A='^\w+\.org$'"
 
 
 @pytest.mark.parametrize(
@@ -82,6 +119,7 @@ def test_shell_and_import_read_the_printed_values(values):
         (b"A", b"\xff", "0xff"),
         (b"A", b"a\r\n", "0x0d"),
         (b"A", b"\x00", "0x00"),
+        *((b"A", value, "--env-reader") for value in (b"it's", b"${A}", b"a\\\\b", b"a\\")),
     ],
 )
 def test_key_that_is_not_a_variable_is_rejected(name, value, message):

@@ -11,7 +11,9 @@ import pytest
 from kvorum_cli.commands.importing import Spool, renamed
 from kvorum_cli.commands.json_stream import CHUNK_BYTES, InputError
 from kvorum_cli.commands.key_files import (
+    FIRST_ENDING,
     INCOMPLETE_LINE,
+    LAST_ENDING,
     EntryReader,
     ExportWriter,
     FileEntry,
@@ -182,11 +184,24 @@ def test_truncated_utf16_and_gzip_are_rejected() -> None:
         read(b"\x1f\x8b\x08")
 
 
-def test_lost_information_gives_warnings() -> None:
-    text = '{"kvs": [{"key": "YQ==", "value": "", "lease": 7}], "more": true}\n'
-    reader = EntryReader(io.BytesIO(text.encode() + b'[{"key": "b", "flags": 4, "value": ""}]'))
-    assert [entry.ttl for _, entry in reader] == [None, None]
-    assert list(reader.warnings.values()) == [1, 1, 2]
+@pytest.mark.parametrize(
+    ("text", "option"),
+    [
+        ('{"kvs": [{"key": "YQ==", "value": "", "lease": 7}]}', {"leased": "permanent"}),
+        ('{"kvs": [{"key": "YQ==", "value": ""}], "more": true}', {"allow_partial": True}),
+        ('[{"key": "a", "flags": 4, "value": ""}]', {"drop_flags": True}),
+        ('{"key": "a", "value": ""' + FIRST_ENDING, {"allow_partial": True}),
+        ('{"key": "a", "value": ""' + LAST_ENDING, {"allow_partial": True}),
+    ],
+)
+def test_import_that_loses_information_needs_an_option(text: str, option: dict) -> None:
+    with pytest.raises(InputError, match="--" + next(iter(option)).replace("_", "-")):
+        read(text.encode())
+    assert list(EntryReader(io.BytesIO(text.encode()), **option)) == [(1, FileEntry(b"a", b""))]
+
+
+def test_export_without_end_markers_is_read() -> None:
+    assert read(VALID_LINE.encode() * 3) == [FileEntry(b"a", b"1")] * 3
 
 
 def test_large_document_on_one_line_needs_little_memory() -> None:

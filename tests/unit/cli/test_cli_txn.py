@@ -7,6 +7,7 @@ import pytest
 from kvorum import DeleteRangeResult, DeleteResult, Item, Put, PutResult, ScanResult, TxnResult
 from kvorum_cli.commands.txn import describe, json_result, result_lines, text_of
 from kvorum_cli.commands.txn_text import parse
+from kvorum_cli.exits import Stop
 
 PROGRAM = parse(
     """
@@ -77,12 +78,9 @@ def test_windows_encodings_are_accepted(capsys: pytest.CaptureFixture[str]) -> N
     assert capsys.readouterr().err == ""
 
 
-def test_invalid_utf8_is_kept_with_warning(capsys: pytest.CaptureFixture[str]) -> None:
-    assert parse(text_of(b"then\n put a \xff", "a.txn")).then == (Put(b"a", b"\xff"),)
-    assert capsys.readouterr().err == (
-        "kvorum: a.txn, line 2 is not UTF-8; save the file as UTF-8, unless these bytes are "
-        "intended: they are used unchanged\n"
-    )
+def test_invalid_utf8_is_rejected() -> None:
+    with pytest.raises(Stop, match=r"a.txn, line 2 is not UTF-8; .*\\xNN"):
+        text_of(b"then\n put a \xff", "a.txn")
 
 
 def test_result_formats_as_json() -> None:

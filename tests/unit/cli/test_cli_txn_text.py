@@ -18,34 +18,34 @@ from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 
 
 @pytest.mark.parametrize(
-    ("line", "warning"),
+    ("line", "message"),
     [
         ('delete prefix ""', "covers every key"),
         ('delete from ""', "covers every key"),
-        ('delete from "\\x01"', "covers every key"),
+        ('delete from "\\x01" onward', "covers every key"),
+        ("delete from tmp/", "has no end"),
         ("put greeting 'hello'", "single quotes"),
         ("put 'two words'", "single quotes"),
-        ('delete from "" to b', None),
-        ("delete all keys", None),
-        ("put greeting \"'hello'\"", None),
-        ("put name O'Neil", None),
+        ('put a "two\nlines"', r"write \\n for a line break"),
     ],
 )
-@pytest.mark.filterwarnings("error")
-def test_probable_mistake_gives_a_warning(line: str, warning: str | None) -> None:
-    seen: list[tuple[int, bool]] = []
-    parse(f"then\n{line}", lambda number, text: seen.append((number, str(warning) in text)))
-    assert seen == ([(2, True)] if warning else [])
+def test_probable_mistake_is_rejected(line: str, message: str) -> None:
+    with pytest.raises(TxnSyntaxError, match=message):
+        operation(line)
 
 
-@pytest.mark.parametrize(
-    ("condition", "count"),
-    [("value a > 29", 1), ("value a < -1", 1), ('value a > "29"', 0), ("value a = 29", 0)],
-)
-def test_ordering_a_value_by_an_integer_gives_a_warning(condition: str, count: int) -> None:
-    seen: list[str] = []
-    parse(f"when\n{condition}\nversion a > 1\nthen\nget a", lambda _, text: seen.append(text))
-    assert ["as bytes" in text for text in seen] == [True] * count
+def test_explicit_form_of_a_probable_mistake_is_accepted() -> None:
+    assert operation("delete from a onward") == DeleteRange(start=b"a")
+    assert operation("put a \"'hello'\"") == Put(b"a", b"'hello'")
+    assert operation("put a O'Neil") == Put(b"a", b"O'Neil")
+    for relation, value in (('> "29"', b"29"), ("= 29", b"29"), ("< 0029", b"0029")):
+        assert parse(f"when\nvalue a {relation}\nthen\nget a").when[0].message.value == value
+
+
+@pytest.mark.parametrize("relation", ["> 29", "< -1", "> 0", "< 2.5"])
+def test_ordering_a_value_by_a_plain_number_is_rejected(relation: str) -> None:
+    with pytest.raises(TxnSyntaxError, match="compared as bytes"):
+        parse(f"when\nvalue a {relation}\nthen\nget a")
 
 
 def test_error_for_an_integer_operand_of_the_sdk_recommends_increment() -> None:
@@ -184,8 +184,8 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
          "invalid 'limit' in a scan statement: the limit is -1; it must be from 1 to 4294967295, "
          "or omit 'limit' to scan without one"),
         ("then\n incr a by one", 2, "the number is 'one', but must be an integer"),
-        ('then\n put a "b', 2, "unbalanced quotes at '\"b'; put quotes around the whole word, "
-         'and write \\" for a quote inside it'),
+        ('then\n put a "b', 2, "the line ends inside quotes; close them, and write \\n for a line "
+         "break"),
         ('then\n put a b"c"', 2, "unbalanced quotes at 'b\"c\"'; put quotes around the whole "
          'word, and write \\" for a quote inside it'),
         ('then\n put a "\\q"', 2, '\\q is not a valid escape; use \\n \\t \\r \\" \\\\ and \\xNN'),

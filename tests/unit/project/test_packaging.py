@@ -113,12 +113,13 @@ def test_metadata_has_version_license_and_python_requirement(metadata: Message) 
 def test_server_dependencies_are_in_extra(metadata: Message) -> None:
     required = [Requirement(text) for text in metadata.get_all("Requires-Dist", [])]
     base = {needed.name for needed in required if "extra" not in str(needed.marker)}
-    assert base == {"aiohappyeyeballs", "click", "dnspython", "protobuf", "python-dotenv", "rich"}
+    assert base == {"aiohappyeyeballs", "click", "dnspython", "protobuf", "rich"}
     assert {needed.name for needed in required} - base == {
         *SERVER_ONLY,
         "limits",
         "obstore",
         "opentelemetry-api",
+        "python-dotenv",
     }
     assert all(needed.specifier for needed in required)
     assert not any("==" in str(needed.specifier) for needed in required), "use ranges, not pins"
