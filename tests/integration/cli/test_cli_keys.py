@@ -5,6 +5,7 @@ import json
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from kvorum_cli.commands.key_files import INCOMPLETE_LINE, FileEntry
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.main import cli, run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
-from tests.kit.shell import Shell, started
+from tests.kit.shell import Shell
 
 
 @pytest.fixture(scope="module")
@@ -269,12 +270,11 @@ def test_queue_list_reports_whether_it_continues(kvorum: Shell) -> None:
 
 
 def test_queue_pop_delays_a_failed_job_by_default(kvorum: Shell) -> None:
-    for value in ("malformed", "good"):
-        kvorum("queue", "push", "mail", value)
-    with started(kvorum.endpoints, "queue", "pop", "mail", "--", "false") as worker:
-        assert worker.wait(WAIT_TIMEOUT_SECONDS) == 1
-    assert kvorum("queue", "pop", "mail") == "good\n"
-    kvorum("queue", "clear", "mail", "--yes")
+    kvorum("queue", "push", "mail", "malformed")
+    started = time.monotonic()
+    kvorum("queue", "pop", "mail", "--", "false", code=1)
+    assert kvorum("queue", "pop", "mail") == "malformed\n"
+    assert time.monotonic() - started >= 1
 
 
 def test_history_folds_a_prefix_delete_and_filters(kvorum, store):
