@@ -144,18 +144,20 @@ class IncrementRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., minimum: _Optional[int] = ..., maximum: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class CompareAndSetRequest(_message.Message):
-    __slots__ = ("key", "value", "expected_value", "expected_revision", "request_id")
+    __slots__ = ("key", "value", "expected_value", "expected_revision", "request_id", "keep_ttl")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_VALUE_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_REVISION_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     expected_value: bytes
     expected_revision: int
     request_id: str
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expected_value: _Optional[bytes] = ..., expected_revision: _Optional[int] = ..., request_id: _Optional[str] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expected_value: _Optional[bytes] = ..., expected_revision: _Optional[int] = ..., request_id: _Optional[str] = ..., keep_ttl: bool = ...) -> None: ...
 
 class CompareAndSetResult(_message.Message):
     __slots__ = ("succeeded", "revision", "current")

@@ -137,7 +137,9 @@ def _fill_compare_and_set(command: wire.Submission, request: api.CompareAndSetRe
         expected.mod_revision = request.expected_revision
     else:
         expected.version = 0  # the key must not exist
-    command.txn.success.add().put.CopyFrom(wire.Put(key=key, value=request.value))
+    exists = not expected.HasField("version")
+    keeps_ttl = exists and (request.keep_ttl or not request.HasField("keep_ttl"))
+    command.txn.success.add(put=wire.Put(key=key, value=request.value, ignore_lease=keeps_ttl))
     command.txn.failure.add().range.key = key
     return key
 

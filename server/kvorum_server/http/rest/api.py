@@ -70,7 +70,7 @@ class RestApi:
             "/v1/kv/*": {
                 "GET": read,
                 "HEAD": read,
-                "PUT": Operation(put_key, ("ttl",)),
+                "PUT": Operation(put_key, ("ttl", "keep_ttl")),
                 "DELETE": Operation(delete_key),
             },
             WATCH_PATH: {"GET": Operation(ranges.watch, watch_parameters)},

@@ -4,7 +4,10 @@ from http import HTTPStatus
 
 from aiohttp import web
 
-from kvorum import Delete, InvalidRequest, KeyNotFound, Put
+from kvorum import InvalidRequest, KeyNotFound
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.gateway.requests import checked_key
+from kvorum_server.gateway.sdk import as_ttl_ms
 from kvorum_server.http.rest.call import RestCall
 from kvorum_server.http.rest.errors import HEADERS
 from kvorum_server.http.rest.preconditions import Preconditions, entity_tag
@@ -36,6 +39,10 @@ async def put_key(call: RestCall) -> web.StreamResponse:
     key = _key_of(call)
     preconditions = Preconditions(call.request)
     ttl = call.parameters.seconds("ttl")
+    can_keep_ttl = preconditions.requires_presence and ttl is None
+    keeps_ttl = call.parameters.flag("keep_ttl", default=can_keep_ttl)
+    if keeps_ttl and not can_keep_ttl:
+        raise InvalidRequest("keep_ttl=true requires If-Match, and cannot be combined with ttl")
     if "Content-Range" in call.request.headers:
         raise InvalidRequest("Content-Range is not supported; send the whole value")
     # The client could mean either the compressed or the decompressed bytes as the value.
@@ -49,7 +56,9 @@ async def put_key(call: RestCall) -> web.StreamResponse:
     call.backend.check_credentials("/v1/kv/*")
     async with call.backend.admitted(len(key) + len(value)):
         if preconditions:
-            revision = await preconditions.write(call.client, Put(key, value, ttl=ttl))
+            ttl_ms = 0 if ttl is None else as_ttl_ms(ttl)
+            put = wire.Put(key=key, value=value, ttl_ms=ttl_ms, ignore_lease=keeps_ttl)
+            revision = await preconditions.write(call.backend, key, wire.Operation(put=put))
         else:
             revision = (await call.client.put(key, value, ttl=ttl)).revision
     assert revision is not None, "only a delete needs an existing key"
@@ -64,7 +73,8 @@ async def delete_key(call: RestCall) -> web.StreamResponse:
     preconditions = Preconditions(call.request)
     async with call.backend.admitted(len(key)):
         if preconditions:
-            is_deleted = await preconditions.write(call.client, Delete(key)) is not None
+            delete = wire.Operation(delete=wire.Delete(key=key))
+            is_deleted = await preconditions.write(call.backend, key, delete) is not None
         else:
             is_deleted = (await call.client.delete(key)).deleted
     if not is_deleted:
@@ -78,7 +88,7 @@ def _key_of(call: RestCall) -> bytes:
     key = percent_decode(call.request.rel_url.raw_path.split("/", 3)[3])
     if not key:
         raise InvalidRequest("the URL has no key after /v1/kv/; to list keys, GET /v1/kv?prefix=")
-    return key
+    return checked_key(key)
 
 
 def _not_found(key: bytes) -> KeyNotFound:

@@ -9,7 +9,10 @@ from typing import Final
 
 from aiohttp import web
 
-from kvorum import AsyncClient, Delete, InvalidRequest, Put, Txn, TxnResult
+from kvorum import InvalidRequest
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.gateway.backend import Backend
+from kvorum_server.gateway.requests import DEFAULT_SECONDS
 from kvorum_server.http.rest.errors import RestError
 
 TAGS_MAX: Final = 32
@@ -31,6 +34,14 @@ class Tags:
 
     def matches(self, revision: int) -> bool:
         return self.is_any or revision in self.revisions
+
+    def inequalities(self, key: bytes) -> list[wire.Compare]:
+        """Return compares that hold if `key` has none of the revisions."""
+        # No key has the revision -1. Without any compare, the write would need no read permission.
+        return [
+            wire.Compare(key=key, relation=wire.Compare.NOT_EQUAL, mod_revision=revision)
+            for revision in sorted(self.revisions) or [-1]
+        ]
 
 
 def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags | None:
@@ -60,6 +71,7 @@ class Preconditions:
     def __init__(self, request: web.Request) -> None:
         self._match = parse_tags(request, "If-Match", accepts_weak=False)
         self._none_match = parse_tags(request, "If-None-Match", accepts_weak=True)
+        self.requires_presence = self._match is not None
         self.requires_absence = self._none_match is not None and self._none_match.is_any
 
     def __bool__(self) -> bool:
@@ -73,43 +85,37 @@ class Preconditions:
             raise _failed("If-Match")
         return self._none_match is None or not self._none_match.matches(revision)
 
-    async def write(self, client: AsyncClient, operation: Put | Delete) -> int | None:
-        """Atomically apply `operation` if the conditions hold, and raise RestError otherwise.
+    async def write(self, backend: Backend, key: bytes, operation: wire.Operation) -> int | None:
+        """Atomically apply `operation` to `key` if the conditions hold, and raise RestError
+        otherwise.
 
         Return the revision of the write, or None if the key to delete does not exist.
         """
-        revision = client.mod_revision(operation.key)
+        absent = [wire.Compare(key=key, mod_revision=0)]
         # Each condition becomes a nested txn, so that the result shows which one failed. A step is
         # (header, compares, their result that allows the write). A delete first requires that the
         # key exists.
-        steps = [("", [revision == 0], False)] if isinstance(operation, Delete) else []
+        steps = [("", absent, False)] if operation.HasField("delete") else []
         for header, tags in (("If-Match", self._match), ("If-None-Match", self._none_match)):
             if tags is not None:
                 # Compares are joined by "and", so they can express "matches no tag", but not
                 # "matches some tag".
-                if tags.is_any:
-                    no_match = [revision == 0]
-                elif tags.revisions:
-                    no_match = [revision != tag for tag in sorted(tags.revisions)]
-                else:
-                    no_match = [revision > -1]  # always true
+                no_match = absent if tags.is_any else tags.inequalities(key)
                 steps.append((header, no_match, header == "If-None-Match"))
-        inner: Put | Delete | Txn = operation
         for _, compares, allows in reversed(steps):
-            if allows:
-                inner = Txn(when=compares, then=[inner], otherwise=[])
-            else:
-                inner = Txn(when=compares, then=[], otherwise=[inner])
-        outcome = await client.txn(then=[inner])
-        result = outcome.results[0]
+            txn = wire.Txn(compares=compares)
+            (txn.success if allows else txn.failure).append(operation)
+            operation = wire.Operation(txn=txn)
+        batch = wire.CommandBatch(submissions=[wire.Submission(txn=operation.txn)])
+        group = (await backend.table(DEFAULT_SECONDS)).group_of(key)
+        result = outcome = await backend.command(group, batch, DEFAULT_SECONDS)
         for header, _, allows in steps:
-            assert isinstance(result, TxnResult)
-            if result.succeeded != allows:
+            if result.txn.succeeded != allows:
                 if header:
                     raise _failed(header)
                 return None
-            result = result.results[0]
-        return outcome.revision
+            result = result.txn.results[0]
+        return outcome.txn.revision
 
 
 def _failed(header: str) -> RestError:

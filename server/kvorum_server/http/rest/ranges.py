@@ -63,8 +63,8 @@ class Ranges:
                 if after:
                     start = after + b"\0"
                 scan = call.client.scan(
-                    start,
-                    None if end == TO_THE_END else end,
+                    start=start,
+                    end=None if end == TO_THE_END else end,
                     limit=limit + 1,
                     keys_only=keys_only,
                     max_staleness=max_staleness,

@@ -53,9 +53,11 @@ class Parameters:
     def key(self, name: str) -> bytes | None:
         return self._values.get(name)
 
-    def flag(self, name: str) -> bool:
+    def flag(self, name: str, *, default: bool = False) -> bool:
         """Return the boolean parameter `name`. A parameter without a value is true."""
-        value = self._values.get(name, b"false")
+        value = self._values.get(name)
+        if value is None:
+            return default
         if value not in (b"", b"true", b"false"):
             raise self._invalid(name, f"the query parameter {name} must be true or false")
         return value != b"false"

@@ -57,6 +57,33 @@ async def serving(directory: Path, **options: Any) -> AsyncIterator[Setup]:
         yield Setup(node, kv, channel)
 
 
+async def test_compare_and_set_keeps_the_expiry_unless_keep_ttl_is_false(tmp_path: Path) -> None:
+    async with serving(tmp_path) as setup:
+        for options, is_kept in (
+            ({}, True),
+            ({"keep_ttl": True}, True),
+            ({"keep_ttl": False}, False),
+        ):
+            for field in ("expected_value", "expected_revision"):
+                await setup.kv.put("k", "old", ttl=60)
+                old = await setup.kv.get("k")
+                expected = {field: old.value if field == "expected_value" else old.mod_revision}
+                request = api.CompareAndSetRequest(key=b"k", value=b"new", **expected, **options)
+                assert (await start_call(setup.channel, request)).succeeded
+                new = await setup.kv.get("k")
+                assert (new.value, new.lease) == (b"new", old.lease if is_kept else 0)
+        create = api.CompareAndSetRequest(key=b"absent", value=b"new")
+        assert (await start_call(setup.channel, create)).succeeded
+
+
+async def test_range_delete_with_an_empty_start_is_rejected(tmp_path: Path) -> None:
+    async with serving(tmp_path) as setup:
+        await setup.kv.put("k", "")
+        request = api.TxnRequest(success=[{"delete_range": {"key": b"", "range_end": b"\0"}}])
+        assert await start_call(setup.channel, request).code() == grpc.StatusCode.INVALID_ARGUMENT
+        assert await setup.kv.get("k")
+
+
 async def test_watcher_that_does_not_read_is_detached_and_misses_nothing(tmp_path: Path) -> None:
     async with serving(tmp_path) as setup:
         slow = await start_watch(setup.channel, api.WatchRequest(prefix=b"k", previous=True))

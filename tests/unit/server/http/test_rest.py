@@ -210,6 +210,35 @@ async def test_ttl_is_set_with_and_without_a_precondition(rest):
         assert (await rest.kv.lease_info((await rest.kv.get("k")).lease)).ttl == 90.5
 
 
+async def test_if_match_keeps_the_expiry_unless_the_request_changes_it(rest):
+    lease = await rest.kv.grant_lease(60)
+    for expiry in ({"ttl": 60}, {"lease": lease}):
+        for query, ttl in (("", 60), ("?keep_ttl", 60), ("?ttl=90", 90), ("?keep_ttl=false", None)):
+            for is_any in (False, True):
+                revision = (await rest.kv.put("k", "old", **expiry)).revision
+                before = await rest.kv.get("k")
+                tag = "*" if is_any else preconditions.entity_tag(revision)
+                assert (await rest("PUT", f"/v1/kv/k{query}", b"new", If_Match=tag))[0] == 204
+                item = await rest.kv.get("k")
+                assert (item.value, item.lease == before.lease) == (b"new", ttl == 60)
+                assert ((await rest.kv.lease_info(item.lease)).ttl if item.lease else None) == ttl
+
+
+async def test_keep_ttl_is_rejected_without_if_match_or_with_ttl(rest):
+    await rest.kv.put("k", "old")
+    for query, headers in (("keep_ttl", {}), ("keep_ttl&ttl=9", {"If_Match": "*"})):
+        status, body, _ = await rest("PUT", f"/v1/kv/k?{query}", b"new", **headers)
+        assert (status, b"requires If-Match" in body) == (400, True)
+    assert (await rest.kv.get("k")).value == b"old"
+
+
+async def test_delete_with_an_empty_key_or_prefix_is_rejected(rest):
+    await rest.kv.put("k", "")
+    for target, status in (("/v1/kv/", 400), ("/v1/kv/?prefix=", 400), ("/v1/kv?prefix=", 405)):
+        assert (await rest.http.delete(rest.url(target))).status == status
+    assert await rest.kv.get("k")
+
+
 async def test_invalid_requests_are_rejected_and_write_nothing(rest):
     too_many = ",".join(['"1"'] * (preconditions.TAGS_MAX + 1))
     targets = ["", "%00a", "100%", "k?tll=1", "k?ttl=1&ttl=2", "k?ttl=nan", "k?ttl=0", "k" * 9000]
