@@ -24,8 +24,6 @@ EQUIVALENTS: Mapping[str, str] = {
     "max_txn_ops": "transaction_operations_max",
     "snapshot_count": "checkpoint_entries",
 }
-_UNITS: Mapping[str, str] = {"auth_token_ttl": "s", "auto_compaction_retention": "h"}
-"""The unit of a plain number in etcd, where kvorum's option would assume milliseconds."""
 
 
 def etcd_hint(name: str, value: object, spell: Callable[[str], str]) -> str | None:
@@ -33,8 +31,8 @@ def etcd_hint(name: str, value: object, spell: Callable[[str], str]) -> str | No
 
     `spell` converts an option's name to the form that the user has written, such as a flag.
 
-    >>> etcd_hint("auth-token-ttl", 300, str)
-    "instead of etcd's option, use token_lifetime_ms=300s"
+    >>> etcd_hint("auth-token-ttl", 300, str)  # doctest: +ELLIPSIS
+    "instead of etcd's option, use token_lifetime_ms=600s; an idle token ... half of this time"
     """
     name = name.lower().replace("-", "_")
     if name in ("election_timeout_ms", "heartbeat_interval_ms"):  # in the style of kvorum's names
@@ -54,12 +52,24 @@ def etcd_hint(name: str, value: object, spell: Callable[[str], str]) -> str | No
             if name == "election_timeout":  # etcd waits for up to twice its timeout
                 hint += f" and {spell('election_ticks_max')}={2 * ticks}"
         return f"{hint}; the unit is ticks, of {tick_ms} ms by default"
-    if name in _UNITS and number is not None:
-        hint += f"={number}{_UNITS[name]}"
-        if name == "auto_compaction_retention":
-            hint += f", or {spell('history_revisions_max')}={number} for etcd's mode 'revision'"
+    if name == "auth_token_ttl" and number is not None:
+        return f"{hint}={2 * number}s; an idle token stays valid for at least half of this time"
+    if name == "auto_compaction_retention":
+        return hint + _retention_hint(number, spell)
+    if name == "listen_metrics_urls":
+        return f"{hint}, with HOST:PORT instead of a URL; on that port, use /readyz for /health"
     if name == "initial_cluster_state":
         return f"{hint} for a node that joins an existing cluster, and nothing for a new cluster"
     if name == "max_request_bytes":
         return f"{hint} and {spell('request_bytes_max')}"
     return hint + (", with HOST:PORT instead of a URL" if name.endswith("_urls") else "")
+
+
+def _retention_hint(number: int | None, spell: Callable[[str], str]) -> str:
+    revisions_max = spell("history_revisions_max")
+    if number == 0:
+        return f"=0 and {revisions_max}=0, which keep all history, and so let undo reach any age"
+    values = ""
+    if number is not None:  # etcd's unit is hours, or revisions
+        values = f"={number}h, or {revisions_max}={number} for etcd's mode 'revision'"
+    return f"{values}; this also limits undo, unless you set {spell('undo_age_ms')}"
