@@ -251,9 +251,15 @@ class Reclaims:
             if self._now >= deadline:
                 return (
                     f"the node's replica of partition {behind[0]} did not apply the compaction "
-                    f"within {CATCH_UP_MS // 1000} s; try again when 'kvorum status' shows no lag"
+                    f"within {CATCH_UP_MS // 1000} s; {self._lag_remedy()}"
                 )
             yield
+
+    def _lag_remedy(self) -> str:
+        status = self._space.status
+        if status.is_full:  # waiting would not help, because a full follower receives no entries
+            return f"{status.describe_shortage()}; add disk space or delete other files"
+        return "try again when 'kvorum status' shows no lag"
 
     # --- Runs ---
 

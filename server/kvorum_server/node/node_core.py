@@ -168,7 +168,7 @@ class NodeCore:
         self._turn_is_due = self._hello_is_stale = self._has_announced = self._has_warned = False
         self._rival = ""
         """The member that was last reported as using this node's address."""
-        self._was_over_quota = False
+        self._was_full = self._was_over_quota = False
         self._sent_log_end = Position(0, 0)
         self.log_free_bytes = self.state_free_bytes = 0
         """Free disk space at the last check."""
@@ -400,7 +400,7 @@ class NodeCore:
         self._check_disk()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()
-            self._log_quota()
+            self._log_space()
             self._leaderless.check(now)
             # Peers use the log's end to detect a restart from an old copy of the data directory.
             if self._sent_log_end != self.wal.durable_end:
@@ -443,8 +443,13 @@ class NodeCore:
             self._log.warning("plaintext accepted", reason=alarm)
         self._had_plaintext_alarm = alarm is not None
 
-    def _log_quota(self) -> None:
+    def _log_space(self) -> None:
         space = self.manager.space
+        if space.status.is_full and not self._was_full:
+            self._log.error("disk reserve reached", reason=space.status.describe_shortage())
+        elif self._was_full and not space.status.is_full:
+            self._log.info("disk space available", free_bytes=space.status.free_bytes)
+        self._was_full = space.status.is_full
         if space.is_over_quota and not self._was_over_quota:
             self._log.error("storage quota exceeded", reason=space.status.quota_rejection or "")
         elif self._was_over_quota and not space.is_over_quota:

@@ -34,6 +34,12 @@ class SpaceStatus(NamedTuple):
     directory: str = "state/"
     """The part of the data directory whose disk has less space for new data."""
 
+    def describe_shortage(self) -> str:
+        return (
+            f"the disk of {self.directory} is full: it has {self.free_bytes:,} bytes for new data, "
+            f"and needs {self.resume_bytes:,}"
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class TableFile:

@@ -55,6 +55,16 @@ def test_replica_that_lacks_the_compaction_is_reported() -> None:
     assert not machine.reclaimed
     machine.tick()
     assert "partition 1 did not apply the compaction within 30 s" in machine.reclaimed[1]
+    assert machine.reclaimed[1].endswith("shows no lag")
+
+
+def test_full_replica_that_lacks_the_compaction_reports_its_disk() -> None:
+    machine = alone(RESERVED)
+    machine.free_bytes = 500
+    machine.turn(ReclaimRequested(1, {GROUP: 1000}))
+    machine.tick(2 * CATCH_UP_MS // RESERVED.tick_ms)
+    assert "the disk of state/ is full: it has 500 bytes" in machine.reclaimed[1]
+    assert "try again" not in machine.reclaimed[1]
 
 
 def test_requests_during_a_run_share_the_next_run() -> None:
