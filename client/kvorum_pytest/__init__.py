@@ -110,6 +110,22 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """Keep a test that uses a kvorum fixture, and its other fixtures, away from real clusters."""
+    with ExitStack() as stack:
+        # Every other fixture depends on one of these two.
+        if {"kvorum_session_node", "kvorum_cluster"} & set(getattr(item, "fixturenames", ())):
+            _guard_real_clusters(stack)
+        yield
+
+
+def _guard_real_clusters(stack: ExitStack) -> None:
+    from kvorum.testing._redirect import only_test_clusters
+
+    stack.enter_context(only_test_clusters())
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
     """Add the last log lines of each kvorum node to the report of a failed test."""
@@ -213,15 +229,15 @@ def _start_cluster(*args: Any, **kwargs: Any) -> Cluster:
 @contextmanager
 def _use_in_test(request: pytest.FixtureRequest, cluster: Cluster) -> Iterator[None]:
     """Make `cluster` the default cluster of the current test, and show its logs on failure."""
-    from kvorum.testing._redirect import redirected_to, warn_about_other_clusters
+    from kvorum.testing._redirect import redirected_to
     from kvorum.testing._variables import variables_for
 
     request.node.stash.setdefault(_CLUSTERS, []).append((request.fixturename, cluster))
     redirect = request.config.stash.get(_REDIRECT, None)
     with ExitStack() as stack:
+        _guard_real_clusters(stack)  # `fixturenames` lacks a fixture from `getfixturevalue`
         if redirect is None:
             stack.enter_context(variables_for(cluster.endpoints, keep_namespace=False))
-            stack.enter_context(warn_about_other_clusters(cluster.endpoints))
         elif cluster is not redirect.node:
             stack.enter_context(variables_for(cluster.endpoints, keep_namespace=True))
             stack.enter_context(redirected_to(cluster.endpoints))

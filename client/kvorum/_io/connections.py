@@ -8,7 +8,7 @@ import asyncio
 import os
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, ClassVar
 
 from kvorum._core.call import CommandCall
 from kvorum._core.dispatch import Dispatcher
@@ -31,6 +31,11 @@ class Connections:
     then used in another event loop, new connections are opened.
     """
 
+    check_use: ClassVar[Callable[["Connections"], None] | None] = None
+    """Called before each request or watch. The pytest plugin raises in it if a test uses a client
+    that is not directed to a test cluster.
+    """
+
     def __init__(
         self, dispatcher: Dispatcher, environment: Environment, *, feeds_per_stream: int
     ) -> None:
@@ -40,10 +45,6 @@ class Connections:
         self.watches = self._make_watches()
         self.on_new_loop: Callable[[], None] = lambda: None
         """Called when the client moves to another event loop."""
-        self.on_use: Callable[[], None] | None = None
-        """Called before each request or watch, so that the pytest plugin can warn if a test uses a
-        client that is not directed to the test cluster.
-        """
         self.background_calls: set[asyncio.Future[Any]] = set()
         """The requests in flight whose results no task awaits. `close` waits briefly for them."""
         self.decisions: dict[asyncio.Future[Any], Callable[[], None]] = {}
@@ -64,8 +65,8 @@ class Connections:
 
     def pump(self) -> Pump[ServerFrame]:
         """Return the `Pump` for requests. Raise `ClientClosed` after `close` or a fork."""
-        if self.on_use is not None:
-            self.on_use()
+        if Connections.check_use is not None:
+            Connections.check_use(self)
         self._leave_closed_loop()
         pump = self._pump
         if pump is None:
@@ -83,8 +84,8 @@ class Connections:
 
     def watch_pump(self) -> Pump[WatchedFrame]:
         """Return the `Pump` for watches. Raise `ClientClosed` after `close` or a fork."""
-        if self.on_use is not None:
-            self.on_use()
+        if Connections.check_use is not None:
+            Connections.check_use(self)
         self._leave_closed_loop()
         pump = self._watch_pump
         if pump is None:

@@ -19,9 +19,12 @@ POLL_SECONDS = 0.02
 STATUS_SECONDS = 1.0
 LOG_LINES_SHOWN = 50
 
+TEST_ADDRESSES: set[str] = set()
+"""The addresses of all test nodes that this process has created."""
+
 
 class ClusterError(RuntimeError):
-    """A test cluster or one of its nodes could not be started, stopped or controlled."""
+    """A test cluster could not be controlled, or a test would have used a real cluster."""
 
 
 class Node:
@@ -40,6 +43,7 @@ class Node:
     ) -> None:
         self.name = name
         self.address = address
+        TEST_ADDRESSES.add(address)
         self._log_path = directory / f"{name}.log"
         # -P keeps the application's modules in the working directory from shadowing the server's.
         self._command = [sys.executable, "-P", "-m", "kvorum_server", *options]

@@ -1,4 +1,4 @@
-"""Redirect the clients without explicit endpoints to a test cluster, or warn about their use.
+"""Redirect the clients without explicit endpoints to a test cluster, or reject their use.
 
 A client shares one `Caller` with all its recipes, so replacing the connections of that `Caller`
 redirects them too. The client keeps its namespace, because a recipe computes its keys when it is
@@ -7,13 +7,14 @@ created.
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 from kvorum._core.endpoints import parse_endpoints
 from kvorum._io import default_clients
 from kvorum._io.caller import Caller
-from kvorum._io.user_warning import warn_application
+from kvorum._io.connections import Connections
 from kvorum.testing._clients import close_on_own_loop
+from kvorum.testing._node import TEST_ADDRESSES, ClusterError
 
 
 def redirect_new_clients(endpoints: str) -> None:
@@ -65,34 +66,25 @@ def _swap_connections(caller: Caller, spare: Caller) -> Caller:
 
 
 @contextmanager
-def warn_about_other_clusters(endpoints: str) -> Iterator[None]:
-    """Warn if the block uses an existing client without explicit endpoints that is not directed to
-    `endpoints`.
+def only_test_clusters() -> Iterator[None]:
+    """Raise `ClusterError` in the block before a client without explicit endpoints sends a request
+    to a cluster that is not a test cluster.
     """
-    with ExitStack() as stack:
-        for caller in list(default_clients.callers):
-            if caller.endpoints != parse_endpoints(endpoints):
-                stack.enter_context(_warn_on_use(caller))
-        yield
-
-
-@contextmanager
-def _warn_on_use(caller: Caller) -> Iterator[None]:
-    def warn() -> None:
-        if asyncio.current_task() is None:  # a timer, such as that of a lease renewal
-            return
-        warn_application(
-            "this kvorum client was created before the test's fixtures, so it uses "
-            f"{','.join(map(str, caller.endpoints))} instead of the test cluster; set "
-            "'kvorum_redirect = true' in the pytest configuration, or give the client explicit "
-            "endpoints"
-        )
-        # Warn only once. If warnings are errors, this line is not reached, so every request fails
-        # before it is sent.
-        caller.connections.on_use = None
-
-    caller.connections.on_use = warn
+    earlier, Connections.check_use = Connections.check_use, _reject_other_cluster
     try:
         yield
     finally:
-        caller.connections.on_use = None
+        Connections.check_use = earlier
+
+
+def _reject_other_cluster(connections: Connections) -> None:
+    if asyncio.current_task() is None:  # a timer, such as that of a lease renewal
+        return
+    for caller in list(default_clients.callers):
+        addresses = list(map(str, caller.endpoints))
+        if caller.connections is connections and not TEST_ADDRESSES.issuperset(addresses):
+            raise ClusterError(
+                f"this kvorum client would use {','.join(addresses)} instead of a test cluster; "
+                "set 'kvorum_redirect = true' in the pytest configuration, or give the client "
+                "explicit endpoints"
+            )

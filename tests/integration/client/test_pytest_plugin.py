@@ -232,27 +232,57 @@ def test_redirect_covers_exit_handlers(tmp_path, real):
 
 NOT_REDIRECTED = """
 import asyncio, os, kvorum, pytest
+from kvorum.testing import ClusterError
 
 kv, async_kv = kvorum.Client(tls=False), kvorum.AsyncClient(tls=False)
 explicit, counter = kvorum.Client(os.environ["REAL"], tls=False), kv.counter("visits")
 
-def test_warning(kvorum_client):
-    with pytest.warns(UserWarning, match="kvorum_redirect = true") as caught:
-        assert (counter.add(), counter.add()) == (1, 2)
-        assert asyncio.run(async_kv.get("cart/real"))
-    assert len(caught) == 2 and caught[0].filename == __file__
+def rejected():
+    return pytest.raises(ClusterError, match=f"{os.environ['REAL']}.*kvorum_redirect = true")
 
-def test_warning_as_error(kvorum_node):
-    for _ in range(2):
-        with pytest.raises(UserWarning, match=os.environ["REAL"]):
-            kv.delete("cart/real")
+@pytest.mark.kvorum_cluster(nodes=1)
+def test_own_cluster(kvorum_cluster):
+    with rejected():
+        kv.delete("cart/real")
+
+def test_earlier_clients(request):
+    request.getfixturevalue("kvorum_client")
+    calls = (counter.add, lambda: kv.delete("cart/real"), lambda: next(iter(kv.watch("cart/real"))))
+    for call in (*calls, *calls, lambda: asyncio.run(async_kv.delete("cart/real"))):
+        with rejected():
+            call()
+
+def test_explicit_endpoints(kvorum_node):
     assert explicit.get("cart/real")
+
+@pytest.fixture(scope="module")
+def cleanup():
+    with kvorum.Client(tls=False) as new, rejected():
+        new.delete("cart/real")
+
+def test_fixture_with_a_wider_scope(cleanup, kvorum_client):
+    pass
+
+def test_new_client_with_only_the_session_node(kvorum_session_node):
+    with kvorum.Client(tls=False) as new, rejected():
+        new.delete("cart/real")
+
+def test_new_client_in_the_namespace(kvorum_client, kvorum_namespace):
+    with kvorum.Client(namespace=kvorum_namespace) as new:
+        new.put("cart/test", "tea")
+    assert kvorum_client.get("cart/test")
 
 def test_without_fixtures():
     assert kv.get("cart/real")
+
+def test_closing_a_used_client(kvorum_node):
+    with rejected():
+        kv.put("cart/test", "")
+    kv.close()
 """
 
 
-def test_earlier_client_without_redirect_warns_and_keeps_its_cluster(tmp_path, real):
+def test_earlier_client_without_redirect_raises_before_its_request(tmp_path, real):
+    revision = real.current_revision()
     check_all_pass(tmp_path, NOT_REDIRECTED)
-    assert real.get("visits").text == "2"
+    assert real.current_revision() == revision

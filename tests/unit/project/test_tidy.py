@@ -22,14 +22,16 @@ ROOT = Path(__file__).resolve().parents[3]
 PRODUCT = ("client", "server", "cli", "proto")
 
 ENTRY_POINTS = {
+    "conftest",
     "kvorum",
     "kvorum.__main__",
     "kvorum._transactions.revert_plan",
     "kvorum.limits",
+    "kvorum.testing.django",
     "kvorum_cli.main",
     "kvorum_server.__main__",
 }
-"""Modules imported or run externally: by users, console scripts or old pickles."""
+"""Modules imported or run externally: by users, pytest, console scripts or old pickles."""
 
 MAY_SKIP = {
     "tests/chaos/permission.py",
@@ -53,6 +55,7 @@ ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
     "aiohttp": ("kvorum_server.http",),
     "click": ("kvorum_cli",),
     "cryptography": ("kvorum_cli.certificates", "kvorum_server.node.certificates"),
+    "django": ("kvorum.testing.django",),
     "dns": ("kvorum_proto.net.lookup", "kvorum_server.discovery"),
     "google_crc32c": ("kvorum_server.storage", "kvorum_server.replica.snapshot_stream"),
     "grpc": ("kvorum_proto.wire.grpc_stream", "kvorum_cli.mirror.etcd_connection"),

@@ -1,0 +1,3 @@
+"""Excludes a module from the search for doctests, because it needs Django."""
+
+collect_ignore = ["kvorum/testing/django.py"]
