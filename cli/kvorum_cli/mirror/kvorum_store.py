@@ -37,7 +37,7 @@ class KvorumStore:
             self._client = kvorum.AsyncClient(
                 side.endpoints,
                 timeout=side.timeout,
-                tls=tls or False,
+                tls=tls,
                 user=side.user,
                 password=side.password,
                 tracing=False,

@@ -5,14 +5,14 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from kvorum._errors import InvalidRequest
-from kvorum._io.channel import Dialled, LookUp, Transport
+from kvorum._io.channel import UNAUTHENTICATED, Dialled, LookUp, Transport
 from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import LoggedIn, Login
 from kvorum._io.relays import ATTEMPTS, Relays
-from kvorum_proto.net.endpoints import Answer, DnsName
+from kvorum_proto.net.endpoints import Answer, DnsName, is_loopback
 from kvorum_proto.net.tls import (
     WRONG_HOST,
     Tls,
@@ -27,6 +27,7 @@ Path: TypeAlias = str | os.PathLike[str]
 CA_VARIABLE = "KVORUM_TLS_CA"
 CERTIFICATE_VARIABLE = "KVORUM_TLS_CERTIFICATE"
 KEY_VARIABLE = "KVORUM_TLS_KEY"
+TLS_VARIABLE = "KVORUM_TLS"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,9 @@ class TLS:
 
 Security: TypeAlias = TLS | Path | bool | None
 
+Encryption: TypeAlias = Tls | Literal[False] | None
+"""Loaded TLS settings. False is plaintext by choice, and None is plaintext by default."""
+
 
 class Connector:
     """Opens a stream to an address, for a method such as `KV/Session`, or raises `StreamBroken`."""
@@ -56,12 +60,13 @@ class Connector:
     def __init__(
         self,
         transport: Transport = "frames",
-        tls: Tls | None = None,
+        tls: Encryption = None,
         login: Login | None = None,
         relays: Relays | None = None,
     ) -> None:
         self._transport = transport
-        self._tls = tls
+        self._tls = tls or None
+        self._has_tls_choice = tls is not None
         self._login = login
         self._relays = relays
         self._names: dict[str, tuple[str, ...]] = {}
@@ -75,6 +80,13 @@ class Connector:
     async def _open_as_user(self, address: str, method: str) -> Dialled:
         if self._login is None:
             return await self._open(address, method)
+        if self._login.has_secret and not self._has_tls_choice and not is_loopback(address):
+            raise StreamBroken(
+                f"the password or token was not sent to {address}, because the client has no TLS "
+                f"settings; set {CA_VARIABLE} to the cluster's CA, or allow plaintext with "
+                f"tls=False or {TLS_VARIABLE}=off",
+                UNAUTHENTICATED,
+            )
         # Concurrent attempts to open a relay must not all wait for the same stalled login.
         token = await self._login.token(address, self._open, ATTEMPTS if method == RELAY else 1)
         stream = await self._open(address, method, token)
@@ -131,20 +143,20 @@ class _OtherHost(StreamBroken):
     """The node's certificate is not valid for the expected host name."""
 
 
-def tls_of(choice: Security, environment: Mapping[str, str]) -> Tls | None:
+def tls_of(choice: Security, environment: Mapping[str, str]) -> Encryption:
     """Load the TLS settings that `choice` names, or those of `environment` if it is None.
 
-    Return None for plaintext. Raise `InvalidRequest` if a file is unusable.
+    Raise `InvalidRequest` if a file is unusable.
     """
     match choice:
         case None:
             variables = (CA_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE)
             paths = [environment.get(variable, "") for variable in variables]
             if not any(paths):
-                return None
+                return False if environment.get(TLS_VARIABLE) == "off" else None
             choice = TLS(*paths)
         case False:
-            return None
+            return False
         case True:
             choice = TLS()
         case TLS():

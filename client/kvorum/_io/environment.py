@@ -16,12 +16,11 @@ from functools import partial
 
 from kvorum._core.log import Log
 from kvorum._io.channel import Connect, Dial, LookUp, Stream, Transport
-from kvorum._io.connector import Connector
+from kvorum._io.connector import Connector, Encryption
 from kvorum._io.logger import LOGGER
 from kvorum._io.login import Login
 from kvorum._io.relays import Relays
 from kvorum_proto.net.endpoints import Answer, DnsName
-from kvorum_proto.net.tls import Tls
 from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.stream import dial
 
@@ -57,11 +56,11 @@ class Environment:
     """The credentials that `connect` and `dial` use."""
 
     def over(
-        self, transport: Transport, tls: Tls | None, login: Login | None, relays: Relays
+        self, transport: Transport, tls: Encryption, login: Login | None, relays: Relays
     ) -> "Environment":
-        """Return a copy that connects with `transport`, `tls` (None for plaintext) and `login`."""
+        """Return a copy that connects with `transport`, `tls` and `login`."""
         # Keep a simulator's own `connect`, unless the options require a real connection.
-        if self.connect is not Stream and transport == "frames" and tls is None and login is None:
+        if self.connect is not Stream and transport == "frames" and not tls and login is None:
             return self
         connector = Connector(transport, tls, login, relays)
         return dataclasses.replace(

@@ -95,6 +95,10 @@ class Login:
         self._renewal: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self._is_closed = False
 
+    @property
+    def has_secret(self) -> bool:
+        return self.password is not None or bool(self._token)
+
     def copy(self) -> "Login":
         """Return the same credentials, without the state of any login."""
         given = self._token if self._ends_at == float("inf") else ""

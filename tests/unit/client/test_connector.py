@@ -155,7 +155,7 @@ def test_tls_settings_come_from_argument_or_environment(certificates: Path) -> N
 
     def files(choice: Security, environment: dict[str, str]) -> TlsFiles | None:
         tls = tls_of(choice, environment)
-        return None if tls is None else tls.files
+        return tls.files if tls else None
 
     assert files(None, {}) is None
     assert files(None, {"KVORUM_TLS_CA": ""}) is None

@@ -143,10 +143,9 @@ async def test_clients_of_cli_and_node_record_no_spans(
 
 
 async def test_warning_of_traced_method_points_to_application(address: str) -> None:
-    async with AsyncClient(address) as kv:
-        async with kv.lock("job"):
-            with pytest.warns(UserWarning, match="already holds") as caught:
-                await kv.lock("job").acquire(timeout=0.01)
+    async with AsyncClient(address) as kv, kv.lock("job"):
+        with pytest.warns(UserWarning, match="already holds") as caught:
+            await kv.lock("job").acquire(timeout=0.01)
     assert [warning.filename for warning in caught] == [__file__]
 
 
