@@ -137,7 +137,9 @@ async def _start(
     for node in cluster.nodes:
         _start_node(node, authority)
     await admin.add_role("all")
-    await admin.grant("all", prefix="", read=True, write=True, capabilities=["users", "status"])
+    await admin.grant(
+        "all", everything=True, read=True, write=True, capabilities=["users", "status"]
+    )
     await admin.add_user("admin", roles=["all"])
     await asyncio.gather(
         *(admin.add_user(user, password=PASSWORD, roles=["all"]) for user in users if user)

@@ -51,7 +51,7 @@ class Administrator:
         """Usually enable auth, so that leases have an owner."""
         if self._chance.random() < 0.75:
             await kv.add_role("all")
-            await kv.grant("all", prefix="", read=True, write=True, capabilities=CAPABILITIES)
+            await kv.grant("all", everything=True, read=True, write=True, capabilities=CAPABILITIES)
             await kv.add_user(USER.name, roles=["all"])
             await kv.enable_auth()
 

@@ -82,7 +82,7 @@ class GuardedCluster(Cluster):
                 await kv.grant(name, capabilities=[name])
             await kv.grant("team", prefix="team/", read=True, write=True)
             await kv.grant(
-                "everything", prefix="", read=True, write=True, capabilities=CAPABILITIES
+                "everything", everything=True, read=True, write=True, capabilities=CAPABILITIES
             )
             await kv.add_user("root", password=PASSWORD, roles=["everything"])
             await kv.enable_auth()

@@ -106,11 +106,11 @@ def _permissions(action: str, having: Role, lacking: Role) -> Iterator[str]:
 
 
 def _keys(key: bytes, range_end: bytes) -> dict[str, bytes]:
-    """Return the arguments of `AsyncClient.grant` that select a range."""
+    """Return the arguments of `AsyncClient.grant` that select a range, or none for all keys."""
     if not range_end:
         return {"key": key}
     if range_end == TO_THE_END:
-        return {"prefix": b""} if key == FIRST_KEY else {"start": key}
+        return {} if key == FIRST_KEY else {"start": key}
     return {"prefix": key} if range_end == prefix_end(key) else {"start": key, "end": range_end}
 
 
@@ -121,12 +121,10 @@ def _key_permission(action: str, role: str, keys: dict[str, bytes], kinds: list[
         keywords += [f"{kind}=True" for kind in kinds]
         return f"# in Python: kv.{action}({role!r}, {', '.join(keywords)})"
     arguments = [role]
-    options = []
+    options = [] if keys else ["--everything"]
     for name, key in keys.items():
         if name == "key":
             arguments.append(os.fsdecode(key))
-        elif name == "prefix" and not key:
-            options.append("--everything")
         else:
             options += [f"--{name}", os.fsdecode(key)]
     return _command(f"role {action}", arguments, *options, *(f"--{kind}" for kind in kinds))
@@ -150,7 +148,7 @@ def _compare_users(
             options.append("--certificate")
         changes.granted.append(_command("user add", [user.name], *options))
     for user in previous.values():
-        options = ["--keep-keys"] if user.number in new.kept_owners else []
+        options = [] if user.number in new.kept_owners else ["--delete-keys"]
         command = _command("user remove", [user.name], *options)
         changes.withdraw(command, is_last=user.name in admins.users)
 

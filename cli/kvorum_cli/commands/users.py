@@ -34,7 +34,6 @@ from kvorum_cli.views.output import (
     json_field,
     write_json,
     write_line,
-    write_note,
     write_stderr,
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
@@ -132,11 +131,15 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
 
 @user.command(cls=Command, examples="kvorum user remove ann")
 @click.argument("name")
-@click.option("--keep-keys", is_flag=True, help="Keep the user's expiring keys until they expire.")
+@click.option(
+    "--keep-keys/--delete-keys",
+    default=True,
+    help="Keep the user's expiring keys until they expire, or delete them now. [--keep-keys]",
+)
 def remove(name: str, keep_keys: bool) -> None:
-    """Remove a user, and delete its expiring keys.
+    """Remove a user.
 
-    These are the keys that the user wrote with a TTL or a lease, including its locks. While auth
+    Expiring keys are those that the user wrote with a TTL or a lease, with its locks. While auth
     is enabled, the last user with the capability 'users' cannot be removed.
     """
     count = call(lambda client: client.remove_user(name, keep_keys=keep_keys), name)
@@ -240,18 +243,6 @@ def grant(name: str, **options: Any) -> None:
     permissions = _permission_arguments(**options)
     call(lambda client: client.grant(name, **permissions), name)
     _print_result(f"granted to {name}", {"granted": name})
-    for option in ("prefix", "start"):
-        if options[option] == "":  # probably an unset shell variable
-            access = " and ".join(kind for kind in ("read", "write") if permissions[kind])
-            keys = (
-                f"all keys before {escape(permissions['end'])}"
-                if "end" in permissions
-                else "all keys"
-            )
-            write_note(
-                f"warning: --{option} is empty, so {name} may now {access} {keys}; to undo it, run "
-                "'kvorum role revoke' with the same range"
-            )
 
 
 @role.command(
@@ -288,20 +279,26 @@ def _permission_arguments(
     """Convert the permission options to SDK keyword arguments."""
     places = {"key": key, "prefix": prefix, "start": start, "end": end}
     given = {name: os.fsencode(word) for name, word in places.items() if word is not None}
-    if everything:
-        if given:
-            raise click.UsageError(
-                "--everything cannot be used with KEY, --prefix, --start or --end"
-            )
-        given = {"prefix": b""}
-    if given and not read and not write:
+    if everything and given:
+        raise click.UsageError("--everything cannot be used with KEY, --prefix, --start or --end")
+    for option in ("prefix", "start"):
+        if places[option] == "":  # probably an unset shell variable
+            raise click.UsageError(f"--{option} is empty; to select all keys, use --everything")
+    if (given or everything) and not read and not write:
         read = write = True
     if not (given or read or write or capabilities or users):
         raise click.UsageError(
             "nothing to grant or revoke: specify keys (such as KEY or --prefix), an administrative "
             "permission (--capability), or a user of the role (--to for grant, --from for revoke)"
         )
-    return {**given, "read": read, "write": write, "capabilities": capabilities, "users": users}
+    return {
+        **given,
+        "everything": everything,
+        "read": read,
+        "write": write,
+        "capabilities": capabilities,
+        "users": users,
+    }
 
 
 @role.command("list", cls=Command, examples="kvorum role list --output json")
@@ -514,7 +511,7 @@ def _configured_name(accounts: Accounts) -> str:
 async def _make_admin(client: AsyncClient, name: str) -> None:
     """Give the user `name` the `ADMIN` role, creating both if needed. Idempotent."""
     await client.add_role(ADMIN)
-    await client.grant(ADMIN, prefix=b"", read=True, write=True, capabilities=CAPABILITIES)
+    await client.grant(ADMIN, everything=True, read=True, write=True, capabilities=CAPABILITIES)
     if name in (user.name for user in (await client.accounts()).users):
         await client.grant(ADMIN, users=[name])
     else:

@@ -11,7 +11,7 @@ from kvorum._core.results import ACCOUNTS, Decoder
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import DeadlineExceeded, InvalidRequest, Unavailable
 from kvorum._kv.key_value import KeyValue
-from kvorum._operations import as_key, as_text, range_of
+from kvorum._operations import FIRST_KEY, TO_THE_END, as_key, as_text, range_of
 from kvorum._types import Accounts, Bytes, Duration
 from kvorum_proto.command_pb2 import (
     ChangeRole,
@@ -123,13 +123,14 @@ class UserMethods(KeyValue):
             login.password = password
 
     async def remove_user(
-        self, name: str, *, keep_keys: bool = False, timeout: Duration | None = None
+        self, name: str, *, keep_keys: bool = True, timeout: Duration | None = None
     ) -> int | None:
-        """Delete a user, and the keys that the user wrote with a TTL or a lease.
+        """Delete a user. Its keys with a TTL or a lease, including its locks, stay until they
+        expire.
 
         Args:
             name: The name of the user.
-            keep_keys: Keep those keys until they expire.
+            keep_keys: If false, delete those keys immediately.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -158,7 +159,9 @@ class UserMethods(KeyValue):
             count = await self._count_owned_keys(numbers[name], timeout)
         elif keep_keys:
             rejection = level_rejection("keeping the keys", EXPIRING_KEYS_LEVEL)
-            raise InvalidRequest(f"{rejection}, or remove the user's roles now and the user later")
+            raise InvalidRequest(
+                f"{rejection}, or delete the keys with keep_keys=False or --delete-keys"
+            )
         submission = Submission()
         submission.remove_user.name = name
         submission.remove_user.keep_leases = keep_keys
@@ -224,6 +227,7 @@ class UserMethods(KeyValue):
         start: Bytes | None = None,
         end: Bytes | None = None,
         prefix: Bytes | None = None,
+        everything: bool = False,
         read: bool = False,
         write: bool = False,
         capabilities: Sequence[str] = (),
@@ -240,7 +244,8 @@ class UserMethods(KeyValue):
             key: A single key, instead of a range.
             start: The first key of the range.
             end: The end of the range (exclusive).
-            prefix: Select the keys with this prefix; `""` selects all keys.
+            prefix: Select the keys with this prefix, which must not be empty.
+            everything: Select all keys.
             read: Allow reading the keys.
             write: Allow writing the keys.
             capabilities: Cluster-wide permissions: `"members"` (change members and limits, and run
@@ -263,7 +268,9 @@ class UserMethods(KeyValue):
             capabilities_granted=_texts(capabilities, "a capability"),
             users_added=_texts(users, "the name of a user"),
         )
-        change.granted.extend(_grants(key, start, end, prefix, read, write))
+        change.granted.extend(
+            _grants(key, start, end, prefix, everything=everything, read=read, write=write)
+        )
         await _change(self._caller, Submission(change_role=change), timeout)
 
     async def revoke(
@@ -274,6 +281,7 @@ class UserMethods(KeyValue):
         start: Bytes | None = None,
         end: Bytes | None = None,
         prefix: Bytes | None = None,
+        everything: bool = False,
         read: bool = False,
         write: bool = False,
         capabilities: Sequence[str] = (),
@@ -290,7 +298,8 @@ class UserMethods(KeyValue):
             key: A single key, instead of a range.
             start: The first key of the range.
             end: The end of the range (exclusive).
-            prefix: Select the keys with this prefix; `""` selects all keys.
+            prefix: Select the keys with this prefix, which must not be empty.
+            everything: Select all keys.
             read: Remove read permission.
             write: Remove write permission.
             capabilities: The capabilities to remove.
@@ -312,7 +321,9 @@ class UserMethods(KeyValue):
             capabilities_revoked=_texts(capabilities, "a capability"),
             users_removed=_texts(users, "the name of a user"),
         )
-        change.revoked.extend(_grants(key, start, end, prefix, read, write))
+        change.revoked.extend(
+            _grants(key, start, end, prefix, everything=everything, read=read, write=write)
+        )
         known = await self.accounts(timeout=timeout)
         _check_granted(change, known)
         await _change(self._caller, Submission(change_role=change), timeout)
@@ -413,13 +424,21 @@ def _grants(
     start: Bytes | None,
     end: Bytes | None,
     prefix: Bytes | None,
+    *,
+    everything: bool,
     read: bool,
     write: bool,
 ) -> list[Grant]:
     """Return a list with the grant for the selected keys, or [] if none are selected."""
     if key is not None and (start is not None or end is not None or prefix is not None):
         raise InvalidRequest("give a key or a range, not both")
-    if key is None and start is None and end is None and prefix is None:
+    has_keys = any(bound is not None for bound in (key, start, end, prefix))
+    if everything and has_keys:
+        raise InvalidRequest("give everything=True or a key or range, not both")
+    for name, bound in (("prefix", prefix), ("start", start)):
+        if bound is not None and not as_key(bound, name):
+            raise InvalidRequest(f"{name} is empty; to select all keys, pass everything=True")
+    if not has_keys and not everything:
         if read or write:
             raise InvalidRequest(
                 "read and write permissions must name the keys that they apply to; give a key, a "
@@ -428,6 +447,8 @@ def _grants(
         return []
     if not read and not write:
         raise InvalidRequest("a grant must allow read, write or both")
+    if everything:
+        return [Grant(key=FIRST_KEY, range_end=TO_THE_END, read=read, write=write)]
     first, range_end = (as_key(key), b"") if key is not None else range_of(start, end, prefix)
     return [Grant(key=first, range_end=range_end, read=read, write=write)]
 

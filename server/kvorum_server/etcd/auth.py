@@ -194,7 +194,7 @@ class AuthService:
     async def _delete_user(
         self, context: Context, request: etcd.AuthUserDeleteRequest
     ) -> etcd.AuthUserDeleteResponse:
-        command = wire.Submission(remove_user=wire.RemoveUser(name=request.name))
+        command = wire.Submission(remove_user=wire.RemoveUser(name=request.name, keep_leases=True))
         self._authorize(context, command)
         accounts = await _read_accounts(context)
         if accounts.enabled and request.name == ROOT:

@@ -22,7 +22,7 @@ async def deploy(site: Site) -> None:
     await site.sh(systemd.command("auth enable"))
     async with site.client() as kv:
         await kv.add_role("application")
-        await kv.grant("application", prefix="", read=True, write=True)
+        await kv.grant("application", everything=True, read=True, write=True)
         await kv.add_user(APPLICATION, roles=["application"])
     await site.application.start(site.endpoints)
     await site.application.advance()

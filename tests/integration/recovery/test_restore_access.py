@@ -26,7 +26,7 @@ ODD = "-o'dd\\  $(name)"
 async def set_up(kv):
     for role in ("app", "old", ODD):
         await kv.add_role(role)
-    await kv.grant("app", prefix="", read=True, write=True, capabilities=["backup"])
+    await kv.grant("app", everything=True, read=True, write=True, capabilities=["backup"])
     await kv.grant(ODD, b"-a\x1b\xff\n", read=True)
     await kv.add_user("ann", password="first", roles=["app", "old"])
     await kv.add_user("dan", password="first")
@@ -38,7 +38,7 @@ async def set_up(kv):
 async def change_access(kv):
     await kv.revoke_certificate("4F1C", name="dan; $(x)")
     await kv.revoke_certificate("0A", undo=True)
-    await kv.revoke("app", prefix="", write=True, capabilities=["backup"], users=[ODD])
+    await kv.revoke("app", everything=True, write=True, capabilities=["backup"], users=[ODD])
     await kv.revoke(ODD, b"-a\x1b\xff\n", read=True)
     await kv.remove_role("old")
     await kv.add_role("new")

@@ -21,8 +21,8 @@ REVOCATIONS = {
     "password": lambda kv: kv.set_password("app", "another"),
     "signing key": lambda kv: kv.rotate_token_key(),
     "user": lambda kv: kv.remove_user("app"),
-    "read and write": lambda kv: kv.revoke("app", prefix="", read=True, write=True),
-    "write": lambda kv: kv.revoke("app", prefix="", write=True),
+    "read and write": lambda kv: kv.revoke("app", everything=True, read=True, write=True),
+    "write": lambda kv: kv.revoke("app", everything=True, write=True),
 }
 
 

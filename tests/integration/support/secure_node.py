@@ -47,7 +47,7 @@ async def logged_in(directory, **options):
     """Yield a node, its administrator's client, an etcd stub and the metadata of a user."""
     async with tls_node(directory, **options) as (node, kv, stub):
         await kv.add_role("app")
-        await kv.grant("app", prefix="", read=True, write=True, capabilities=["backup"])
+        await kv.grant("app", everything=True, read=True, write=True, capabilities=["backup"])
         await kv.add_user("app", password=PASSWORD, roles=["app"])
         await stub.AuthEnable(etcd.AuthEnableRequest())
         login = await stub.Authenticate(etcd.AuthenticateRequest(name="app", password=PASSWORD))
