@@ -66,7 +66,7 @@ class Administrator:
     async def _toggle_user(self, kv):
         name = f"user{self._chance.randrange(3)}"
         if any(user.name == name for user in (await kv.accounts()).users):
-            await kv.remove_user(name)
+            await kv.remove_user(name, keep_keys=False)
         else:
             await kv.add_user(name)
 

@@ -37,7 +37,6 @@ from kvorum_cli.views.table import (
     member_views,
     print_renderables,
 )
-from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
 from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.text.quoting import as_typed
 
@@ -239,34 +238,20 @@ def remove(name: str, also: tuple[str, ...], wait: bool) -> None:
     """Remove a member, or a node that has not joined yet.
 
     Rejected if a group would lose its quorum of connected nodes. A removed node stops
-    automatically, and its data directory cannot rejoin the cluster.
+    automatically, and its data directory cannot rejoin the cluster. Because that directory holds
+    the key that signs tokens, the cluster then replaces the key.
 
-    After 'kvorum member replace', NAME may refer to both a member and its replacement. If the
-    replacement has not joined yet, this command cancels the replacement and keeps the member, and a
-    second run removes the member. To cancel, use 'kvorum member cancel'.
+    Also rejected if NAME refers to both a member and its replacement. To cancel a replacement, use
+    'kvorum member cancel'.
     """
 
     async def run(client: AsyncClient) -> None:
         await _find(client, name, expected=True)  # rejects an unknown name
         membership = await client.membership()
         is_expected = name in {node.name for node in membership.expected}
-        is_member = name in {node.name for node in membership.members}
-        if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
-            raise Stop(
-                Exit.REFUSED,
-                f"cannot remove {name}: both a member and the new node that will replace it have "
-                f"this name; raise the cluster's feature level from {membership.level} to at least "
-                f"{EXPECTED_FIRST_LEVEL} with 'kvorum cluster level', then cancel the replacement "
-                f"with 'kvorum member cancel {as_typed(name)}'",
-            )
         await client.remove_member(name, also=also)
         if is_expected:
             _print_result({"removed": name}, f"{name} is no longer expected to join")
-            if is_member:
-                write_note(
-                    f"warning: only the replacement was cancelled; {name} is still a member, and "
-                    "running this command again removes it"
-                )
             return
         names = " and ".join(dict.fromkeys((name, *also)))
         _print_result({"removed": name}, f"{names} will be removed")

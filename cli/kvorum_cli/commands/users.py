@@ -139,7 +139,7 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
 def remove(name: str, keep_keys: bool) -> None:
     """Remove a user.
 
-    Expiring keys are those that the user wrote with a TTL or a lease, with its locks. While auth
+    Expiring keys are the user's locks and the keys that it wrote with a TTL or a lease. While auth
     is enabled, the last user with the capability 'users' cannot be removed.
     """
     count = call(lambda client: client.remove_user(name, keep_keys=keep_keys), name)
@@ -556,7 +556,7 @@ def rotate_key() -> None:
     """Replace the key that signs tokens.
 
     All earlier tokens become invalid; clients with a password log in again automatically. Run it
-    after removing a node, because its disk holds the old key.
+    if a copy of a node's disk is lost. The removal of a member replaces the key automatically.
     """
     call(lambda client: client.rotate_token_key())
     _print_result("the signing key was replaced; all earlier tokens are invalid", {"rotated": True})

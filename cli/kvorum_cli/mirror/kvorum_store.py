@@ -37,7 +37,7 @@ class KvorumStore:
             self._client = kvorum.AsyncClient(
                 side.endpoints,
                 timeout=side.timeout,
-                tls=tls,
+                tls=tls or False,
                 user=side.user,
                 password=side.password,
                 tracing=False,

@@ -161,21 +161,19 @@ class MemberMethods(KeyValue):
     ) -> None:
         """Remove a member, or cancel the addition of a node that has not joined yet.
 
-        Removal is permanent: the node's data directory can never rejoin this cluster. If a
-        replacement with the same name has not joined yet, the call only cancels that replacement,
-        and a second call removes the member. Use `cancel_join` to cancel.
+        Removal is permanent: the node's data directory can never rejoin this cluster. When the
+        member has left, the cluster invalidates all tokens, as `rotate_token_key` does.
 
         Args:
             name: The name of the node.
-            also: The members that the node is still replacing, which are removed with it.
+            also: The members that the node is still replacing, which are removed with it. Include
+                `name` if a leaving member has the same name.
             timeout: The deadline for each request, in seconds.
 
         Raises:
             InvalidRequest: The member does not exist or is still needed, for example because the
                 other members cannot hold all replicas, or because it is replacing a member that
-                is not in `also`.
-            UnknownOutcome: The response was lost. Check `membership` before you retry a
-                cancellation, because a second one removes the member.
+                is not in `also`. Also raised if `name` refers to two nodes.
 
         Example::
 
@@ -189,16 +187,14 @@ class MemberMethods(KeyValue):
             raise InvalidRequest(f"also must be a list of names, such as [{also!r}]")
         named = {as_text(other, NAME) for other in also}
         membership, replaced = await _query_replacement(self._caller, name, timeout)
+        _check_unambiguous(membership, name, named)
         _check_removable(name, replaced, named)
-        # A second copy of a cancellation would remove a member with the same name.
-        cancels = any(node.name == name for node in membership.expected)
-        is_member = any(member.name == name for member in membership.members)
-        await _change(self._caller, submission, timeout, may_resend=not (cancels and is_member))
+        await _change(self._caller, submission, timeout)
 
     async def cancel_join(self, name: str, *, timeout: Duration | None = None) -> None:
         """Cancel `add_member` or `replace_member` for a node that has not joined yet.
 
-        The member that the node was to replace stays. Unlike `remove_member`, this method is safe
+        The member that the node was to replace stays. This method is safe
         to call again. Stop the new node first, and do not cancel from two clients concurrently: if
         the join completes or is cancelled during the call, the member named `name` is removed.
 
@@ -425,6 +421,21 @@ async def _query_replacement(
         }
 
     return await _query_members(caller, Decoder(MEMBERSHIP.arm, decode), timeout)
+
+
+def _check_unambiguous(membership: Membership, name: str, also: set[str]) -> None:
+    members = sum(member.name == name for member in membership.members)
+    typed = as_typed(name)
+    if members and any(node.name == name for node in membership.expected):
+        raise InvalidRequest(
+            f"{name} is both a member and a node that has not joined yet, so nothing was changed; "
+            f"cancel the join with 'kvorum member cancel {typed}' first"
+        )
+    if members > 1 and name not in also:
+        raise InvalidRequest(
+            f"{name} is both a leaving member and a new one, so nothing was changed; to remove "
+            f"both, run 'kvorum member remove {typed} --also {typed}'"
+        )
 
 
 def _check_removable(name: str, replaced: set[str], also: set[str]) -> None:

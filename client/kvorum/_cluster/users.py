@@ -125,8 +125,7 @@ class UserMethods(KeyValue):
     async def remove_user(
         self, name: str, *, keep_keys: bool = True, timeout: Duration | None = None
     ) -> int | None:
-        """Delete a user. Its keys with a TTL or a lease, including its locks, stay until they
-        expire.
+        """Delete a user. Its locks and its keys with a TTL or a lease stay until they expire.
 
         Args:
             name: The name of the user.

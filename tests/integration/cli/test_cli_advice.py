@@ -49,7 +49,7 @@ def test_repeated_cancel_keeps_the_member(kvorum: Shell):
     assert "nothing was changed" in kvorum("member", "cancel", "n3", code=Exit.REFUSED)
 
     kvorum("member", "replace", "n3")
-    assert run(["--endpoints", kvorum.endpoints, "member", "remove", "n3"]) == 0
-    assert b"running this command again removes it" in kvorum.capture.readouterr().err
+    assert "member cancel n3' first" in kvorum("member", "remove", "n3", code=Exit.REFUSED)
+    kvorum("member", "cancel", "n3")
     listed = kvorum.json("member", "list")
     assert (len(listed["members"]), listed["groups"]) == (3, members)

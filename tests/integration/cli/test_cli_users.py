@@ -64,7 +64,8 @@ def test_prefix_grant_gives_access_to_a_namespace(kvorum: UserShell) -> None:
     kvorum("dan", "put", "billing/session", "1", "--ttl", "1h")
     kvorum("root", "role", "revoke", "billing", "--from", "dan")
     kvorum("dan", "--namespace", "billing", "put", "a", "1", code=5)
-    assert "keeping 1 expiring key " in kvorum("root", "user", "remove", "dan", "--keep-keys")
+    assert "keeping 1 expiring key " in kvorum("root", "user", "remove", "dan")
+    assert kvorum("root", "get", "billing/session").strip() == "1"
     assert "no user of this name has this password" in kvorum("dan", "get", "a", code=5)
 
 
@@ -131,15 +132,15 @@ def test_missing_credentials_error_lists_login_options(kvorum: UserShell) -> Non
     assert "(--user and --password-file, or --tls-certificate and --tls-key)" in output
 
 
-def test_grant_of_empty_prefix_warns_with_the_range(kvorum: UserShell) -> None:
+def test_grant_of_empty_prefix_is_rejected(kvorum: UserShell) -> None:
     kvorum("root", "role", "add", "wide")
     grant = ("root", "role", "grant", "wide")
-    assert "--prefix is empty, so wide may now read and write all keys;" in kvorum(
-        *grant, "--prefix", ""
+    before = kvorum("root", "role", "list")
+    assert "--prefix is empty; to select all keys, use --everything" in kvorum(
+        *grant, "--prefix", "", code=2
     )
-    assert "may now read all keys before m;" in kvorum(
-        *grant, "--start", "", "--end", "m", "--read"
-    )
+    assert "--start is empty" in kvorum(*grant, "--start", "", "--end", "m", "--read", code=2)
+    assert kvorum("root", "role", "list") == before
     assert kvorum(*grant, "--everything") == "granted to wide\n"
 
 

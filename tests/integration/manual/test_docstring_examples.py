@@ -173,7 +173,7 @@ async def test_the_example_runs(cluster: Cluster, code: str) -> None:
         if NEW_NODE in code:
             async with AsyncClient(cluster.endpoints) as kv:
                 for node in (await kv.membership()).expected:
-                    await kv.remove_member(node.name)
+                    await kv.cancel_join(node.name)
 
 
 def test_every_public_method_has_an_example() -> None:

@@ -47,7 +47,7 @@ async def change_access(kv):
     await kv.grant("new", start="c", end="f", read=True, write=True)
     await kv.set_password("ann", "second")
     await kv.set_password("dan", None)
-    await kv.remove_user("leaver", keep_keys=True)
+    await kv.remove_user("leaver", keep_keys=False)
     await kv.remove_user("bob")
     await kv.add_user("bob", roles=["new"])
 
@@ -83,7 +83,7 @@ async def test_listed_commands_repeat_the_later_changes(tmp_path, capsys, monkey
 
     later, error = restore("earlier", "--to", to)
     assert later["withdrawn"][0] == "kvorum cert revoke --serial 4F1C  # 'dan; $(x)'"
-    assert {"kvorum user passwd ann", "kvorum user remove leaver --keep-keys"} < {
+    assert {"kvorum user passwd ann", "kvorum user remove leaver --delete-keys"} < {
         *later["withdrawn"]
     }
     assert "kvorum role grant new --to ann" in later["granted"]

@@ -294,7 +294,7 @@ async def test_user_that_fills_all_limits_can_be_removed_and_its_leases_end(tmp_
         async with cluster.client() as root:
             await root.put("written", "with a session from the reserve")
             assert await root.count(prefix="team/") == 4, "one key for each session"
-            assert await root.remove_user("team") == 4
+            assert await root.remove_user("team", keep_keys=False) == 4
 
             async def have_ended() -> bool:
                 return not await root.leases()

@@ -9,8 +9,7 @@ from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.world.scheduler import SECOND
 
 
-@pytest.mark.parametrize("method", ["remove_member", "cancel_join"])
-def test_cancellation_with_a_lost_response_keeps_the_member(method):
+def test_cancellation_with_a_lost_response_keeps_the_member():
     with quiet_cluster(nodes=3) as setup:
         nodes = setup.cluster.nodes
 
@@ -21,7 +20,7 @@ def test_cancellation_with_a_lost_response_keeps_the_member(method):
                 await kv.replace_member(follower.name)
                 for node in nodes:
                     node.sync_delay = SECOND // 5
-                removal = asyncio.create_task(getattr(kv, method)(follower.name))
+                removal = asyncio.create_task(kv.cancel_join(follower.name))
                 await asyncio.sleep(0.1)  # the command is in the log, but not yet committed
                 for node in nodes:
                     setup.cluster.network.cut(node.number, process.endpoint)
@@ -57,6 +56,27 @@ async def join_and_fail(kv, cluster, old, name):
 async def names_after_a_while(kv):
     await asyncio.sleep(20)
     return sorted(member.name for member in await kv.members())
+
+
+def test_removal_of_a_name_of_two_nodes_is_rejected():
+    with quiet_cluster(nodes=3, replicas=3) as setup:
+
+        async def program(process):
+            async with process.client(timeout=30) as kv:
+                await kv.replace_member("n2")
+                for _ in range(2):
+                    with pytest.raises(InvalidRequest, match="'kvorum member cancel n2' first"):
+                        await kv.remove_member("n2")
+                assert await names_after_a_while(kv) == ["n1", "n2", "n3"]
+                await kv.cancel_join("n2")
+                await join_and_fail(kv, setup.cluster, "n2", "n2")
+                with pytest.raises(InvalidRequest, match="remove n2 --also n2'"):
+                    await kv.remove_member("n2")
+                assert await names_after_a_while(kv) == ["n1", "n2", "n2", "n3"]
+                await kv.remove_member("n2", also=["n2"])
+                assert await names_after_a_while(kv) == ["n1", "n3"]
+
+        setup.enter(program).start()
 
 
 def test_removal_of_an_unfinished_replacement_must_name_the_old_member():

@@ -1,0 +1,88 @@
+"""A client without TLS settings sends a password or token only to a loopback address."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kvorum import AsyncClient, KvorumError, Unauthenticated
+from kvorum_cli.exits import Exit
+from kvorum_cli.main import run
+from tests.kit.cluster import Cluster
+
+REMOTE = "127.1"
+"""A host that the client does not recognize as loopback, although it resolves to 127.0.0.1."""
+SECRET = "secret-text"
+CREDENTIALS = [{"user": "ann", "password": SECRET}, {"token": SECRET}]
+
+
+@contextlib.asynccontextmanager
+async def recorder() -> AsyncIterator[tuple[int, bytearray]]:
+    """Yield the port of a server that never responds, and the bytes that it has received."""
+    received = bytearray()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while data := await reader.read(4096):
+                received.extend(data)
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield server.sockets[0].getsockname()[1], received
+
+
+@pytest.mark.parametrize("credentials", CREDENTIALS)
+@pytest.mark.parametrize("transport", ["frames", "grpc"])
+async def test_secret_is_not_sent_beyond_loopback(credentials, transport):
+    async with (
+        recorder() as (port, received),
+        AsyncClient(f"{REMOTE}:{port}", transport=transport, **credentials) as kv,
+    ):
+        with pytest.raises(Unauthenticated, match=r"no TLS settings.*tls=False"):
+            await kv.get("a")
+    assert not received
+
+
+@pytest.mark.parametrize("credentials", CREDENTIALS)
+@pytest.mark.parametrize(
+    ("host", "tls", "variable"),
+    [("127.0.0.1", None, ""), (REMOTE, False, ""), (REMOTE, None, "off")],
+)
+async def test_secret_is_sent_to_loopback_or_on_request(
+    monkeypatch, credentials, host, tls, variable
+):
+    monkeypatch.setenv("KVORUM_TLS", variable)
+    async with (
+        recorder() as (port, received),
+        AsyncClient(f"{host}:{port}", tls=tls, timeout=1, **credentials) as kv,
+    ):
+        with pytest.raises(KvorumError):
+            await kv.get("a")
+    assert SECRET.encode() in received
+
+
+async def test_cli_sends_a_token_only_with_no_tls(monkeypatch, capsys):
+    monkeypatch.setenv("KVORUM_TOKEN", SECRET)
+    async with recorder() as (port, received):
+        command = ["get", "a", "--endpoints", f"{REMOTE}:{port}", "--timeout", "1"]
+        assert await asyncio.to_thread(run, command) == Exit.REFUSED
+        assert "KVORUM_TLS=off" in capsys.readouterr().err
+        assert not received
+        await asyncio.to_thread(run, [*command, "--no-tls"])
+    assert SECRET.encode() in received
+
+
+async def test_secret_is_not_sent_to_a_member_that_the_client_learns(tmp_path: Path):
+    cluster = Cluster(tmp_path, 1)
+    try:
+        cluster.start()
+        await cluster.ready()
+        async with recorder() as (port, received), cluster.client() as admin:
+            await admin.move_member("n1", f"{REMOTE}:{port}")
+            async with AsyncClient(cluster.endpoints, user="ann", password=SECRET) as kv:
+                assert (await kv.members())[0].address == f"{REMOTE}:{port}"
+                await kv.cluster_status(timeout=1)
+            assert SECRET.encode() not in received
+    finally:
+        cluster.end()
