@@ -49,6 +49,16 @@ services:
         chmod a+x . && chmod a+r prometheus.key
     volumes: ["tls:/var/lib/kvorum"]
 
+  # Copies the CA's certificate to the volume `ca`. Applications mount that volume, because `tls`
+  # holds private keys.
+  ca:
+    <<: *kvorum
+    entrypoint: [sh, -euc]
+    command: ["cp /tls/ca.pem . && chmod a+x ."]
+    volumes: ["ca:/var/lib/kvorum", "tls:/tls:ro"]
+    depends_on:
+      certificates: {condition: service_completed_successfully}
+
   # Enables auth: admin has full access, prometheus can read metrics, and others have no access.
   users:
     <<: *kvorum
@@ -103,6 +113,7 @@ services:
     restart: unless-stopped
 
 volumes:
+  ca:
   n1:
   n2:
   n3:

@@ -32,7 +32,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.signals import deferring_signals
-from kvorum_proto.files.durability import make_durably
+from kvorum_proto.files.git_ignore import make_ignored
 from kvorum_proto.files.staged_file import staged_file, write_durably
 from kvorum_proto.files.user_files import STANDARD_STREAM
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
@@ -151,7 +151,7 @@ def make_ca(
     """Create a CA in `directory`, creating the directory if needed. Raise Stop on failure."""
     files = _target_files(directory, CA_NAME, force=force)
     try:
-        make_durably(directory)
+        make_ignored(directory)
     except OSError as error:
         raise Stop(Exit.REFUSED, f"cannot create {directory}: {error.strerror}") from None
     key = ec.generate_private_key(ec.SECP256R1())

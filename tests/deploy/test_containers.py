@@ -67,7 +67,7 @@ def test_one_service_builds_the_image_and_the_others_wait_without_pulling() -> N
         return name == builder or any(map(needs_builder, services[name].get("depends_on", ())))
 
     sharing = [name for name, one in services.items() if one["image"] == services[builder]["image"]]
-    assert len(sharing) == 5
+    assert len(sharing) == 6
     for name in sharing:
         assert services[name]["pull_policy"] == "never", name
         assert needs_builder(name), name
@@ -103,7 +103,7 @@ class ComposeCluster(Cluster):
             ca = f"--tls-ca={self.tls}/ca.pem"
             node.start(*own, ca, f"--tls-client-certificates={optional}")
 
-    def run_once(self, name: str, endpoints: str = "") -> bool:
+    def run_once(self, name: str, endpoints: str = "", volume: Path | None = None) -> bool:
         """Run the script of the service `name`, and return whether it succeeded."""
         service = self._services[name]
         variables = {
@@ -111,10 +111,14 @@ class ComposeCluster(Cluster):
             for variable, value in service["environment"].items()
         }
         programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        command = [*service["entrypoint"], *(one.replace("$$", "$") for one in service["command"])]
+        (script,) = service["command"]
+        command = [
+            *service["entrypoint"],
+            script.replace("$$", "$").replace("/tls/", f"{self.tls}/"),
+        ]
         done = subprocess.run(
             command,
-            cwd=self.tls,
+            cwd=volume or self.tls,
             env=variables | {"PATH": programs, "KVORUM_ENDPOINTS": endpoints},
             check=False,
         )
@@ -135,6 +139,17 @@ def composed(tmp_path: Path) -> Iterator[ComposeCluster]:
         yield cluster
     finally:
         cluster.end()
+
+
+def test_volume_for_applications_has_only_the_ca_certificate(
+    composed: ComposeCluster, tmp_path: Path
+) -> None:
+    assert compose_file()["services"]["ca"]["volumes"][0] == "ca:/var/lib/kvorum"
+    volume = tmp_path / "ca"
+    volume.mkdir()
+    assert composed.run_once("ca", volume=volume)
+    assert os.listdir(volume) == ["ca.pem"]
+    assert (volume / "ca.pem").read_bytes() == (composed.tls / "ca.pem").read_bytes()
 
 
 async def test_compose_cluster_enables_tls_and_auth(composed: ComposeCluster) -> None:

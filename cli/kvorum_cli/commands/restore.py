@@ -33,6 +33,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name
 from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, require_server
 from kvorum_proto.backup_pb2 import BackupHeader
+from kvorum_proto.files.git_ignore import is_unused, make_ignored, remove_if_unused
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
 USAGE_CODE = 2
@@ -122,6 +123,8 @@ def restore_here(
     token = secrets.token_hex(16)
     made: list[Path] = []
     existed = data.exists()
+    with contextlib.suppress(OSError):  # the subprocess reports the problem
+        make_ignored(data, 0o700)
     try:
         for number, node in enumerate(manifest.nodes):
             before = number * size_bytes
@@ -145,8 +148,7 @@ def restore_here(
         for directory in made:
             shutil.rmtree(directory, ignore_errors=True)
         if not existed:
-            with contextlib.suppress(OSError):
-                data.rmdir()
+            remove_if_unused(data)
         raise
     names = tuple(node.name for node in manifest.nodes)
     # Omit the server's warning about reused fencing tokens if the first revision came from the
@@ -160,7 +162,7 @@ def restore_here(
 
 
 def check_empty(data: Path) -> None:
-    if data.exists() and any(data.iterdir()):
+    if data.exists() and not is_unused(data):
         raise Stop(Exit.REFUSED, f"{data} is not empty; choose another --data")
 
 

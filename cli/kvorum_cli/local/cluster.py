@@ -31,7 +31,7 @@ from kvorum import TLS
 from kvorum_cli.exits import Exit, Stop, require_unix
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, default_replicas, write_quorum_problem
-from kvorum_proto.files.durability import make_durably
+from kvorum_proto.files.git_ignore import make_ignored, remove_if_unused
 from kvorum_proto.files.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.files.staged_file import write_durably
 from kvorum_proto.files.user_files import private_opener
@@ -377,7 +377,7 @@ class LocalCluster:
             if self.manifest.dns:
                 require_port(node.dns_address)
         try:
-            make_durably(self.directory, 0o700)
+            make_ignored(self.directory, 0o700)
             self._certify()
             self._save()
             for node in chosen:
@@ -580,21 +580,16 @@ def lock_directory(directory: Path) -> ExitStack:
     with ExitStack() as stack:
         try:
             is_new = not directory.exists()
-            make_durably(directory, 0o700)
+            make_ignored(directory, 0o700)
             descriptor = os.open(directory, os.O_RDONLY)
             stack.callback(os.close, descriptor)
             if is_new:
-                stack.callback(_remove_empty, directory)  # in case the command fails early
+                stack.callback(remove_if_unused, directory)  # in case the command fails early
         except OSError as error:
             raise _cannot_write(directory, error) from None
         with suppress(OSError):  # some file systems do not support locks
             fcntl.flock(descriptor, fcntl.LOCK_EX)
         return stack.pop_all()
-
-
-def _remove_empty(directory: Path) -> None:
-    with suppress(OSError):
-        directory.rmdir()
 
 
 def _cannot_write(directory: Path, error: OSError) -> Stop:

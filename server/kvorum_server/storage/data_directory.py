@@ -2,6 +2,7 @@
 
 ::
 
+    DATA/.gitignore          keeps a new directory out of git
     DATA/log                 the write-ahead log and the directory's lock
     DATA/state               the RocksDB database, and the node's identity in identity.txt
     DATA/quarantine-1        a corrupt log, the database from that time, and the error in damage.txt
@@ -18,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvorum_proto.files.durability import sync_directory
+from kvorum_proto.files.git_ignore import make_ignored
 from kvorum_proto.files.staged_file import write_durably
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import (
@@ -84,6 +86,8 @@ def open_log(
     """
     with _usable(data):
         _check_log_exists(data)
+    with contextlib.suppress(OSError):  # `FileDisk` reports the problem
+        make_ignored(data)
     _make_private(data)
     disk = FileDisk(data / LOG_DIRECTORY)
     try:
