@@ -177,10 +177,10 @@ def load(
         config = Config(**values)  # type: ignore[arg-type]  # each value has its field's type
         _check_cluster_options(config)
         _check_listeners(config)
+        if config.audit_prefixes and not config.audit_log:
+            raise ConfigError("audit_prefixes requires audit_log; set audit_log to a file")
     except ConfigError as error:
         raise ConfigError(_with_origins(str(error), given)) from None
-    if config.audit_prefixes and not config.audit_log:
-        warn("audit_prefixes has no effect without audit_log; set audit_log to a file")
     return config
 
 

@@ -350,11 +350,8 @@ def test_audit_prefixes_with_spaces_after_commas_are_all_audited() -> None:
     assert config.audited_prefixes == (b"billing/", b"payroll/", b" payroll/ ")
 
 
-@pytest.mark.parametrize(("more", "count"), [([], 1), (["--audit-log", "a.log"], 0)])
-def test_audit_prefixes_without_audit_log_logs_a_warning(more: list[str], count: int) -> None:
-    warnings: list[str] = []
-    load(["--audit-prefixes", "billing/", *more], {}, warnings.append)
-    assert sum("without audit_log" in warning for warning in warnings) == count
+def test_audit_prefixes_without_audit_log_is_rejected() -> None:
+    assert "audit_prefixes requires audit_log" in reason(["--audit-prefixes", "billing/"])
 
 
 @pytest.mark.parametrize(
