@@ -267,9 +267,7 @@ class UserMethods(KeyValue):
             capabilities_granted=_texts(capabilities, "a capability"),
             users_added=_texts(users, "the name of a user"),
         )
-        change.granted.extend(
-            _grants(key, start, end, prefix, everything=everything, read=read, write=write)
-        )
+        change.granted.extend(_grants(key, start, end, prefix, read, write, everything))
         await _change(self._caller, Submission(change_role=change), timeout)
 
     async def revoke(
@@ -320,9 +318,7 @@ class UserMethods(KeyValue):
             capabilities_revoked=_texts(capabilities, "a capability"),
             users_removed=_texts(users, "the name of a user"),
         )
-        change.revoked.extend(
-            _grants(key, start, end, prefix, everything=everything, read=read, write=write)
-        )
+        change.revoked.extend(_grants(key, start, end, prefix, read, write, everything))
         known = await self.accounts(timeout=timeout)
         _check_granted(change, known)
         await _change(self._caller, Submission(change_role=change), timeout)
@@ -423,10 +419,9 @@ def _grants(
     start: Bytes | None,
     end: Bytes | None,
     prefix: Bytes | None,
-    *,
-    everything: bool,
     read: bool,
     write: bool,
+    everything: bool = False,
 ) -> list[Grant]:
     """Return a list with the grant for the selected keys, or [] if none are selected."""
     if key is not None and (start is not None or end is not None or prefix is not None):

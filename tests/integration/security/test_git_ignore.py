@@ -1,7 +1,6 @@
 """New certificate and data directories are ignored by git."""
 
 import asyncio
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -55,8 +54,7 @@ async def test_data_directory_is_ignored_and_accepts_a_restore_once_emptied(proj
 
     machine = ["--name", "n1", "--initial-cluster", "n1=127.0.0.1:7400", "--token", "t"]
     for data, options in (("n1", machine), ("n1", []), ("new", [])):
-        for path in (project / data).glob("[!.]*"):  # as `rm -r DATA/*` does
-            shutil.rmtree(path)
+        await asyncio.to_thread(subprocess.run, f"rm -rf {data}/*", shell=True, check=True)
         restore = ["backup", "restore", backup, "--data", data, *options]
         assert await asyncio.to_thread(run, restore) == 0
         assert untracked() == ["n1.log"]

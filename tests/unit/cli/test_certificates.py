@@ -94,6 +94,7 @@ def test_keys_are_private_and_certificates_world_readable(directory: Path) -> No
     finally:
         os.umask(before)
     modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in directory.iterdir()}
+    del modes[".gitignore"]
     assert modes == {"ca.pem": 0o644, "ca.key": 0o600, "n1.pem": 0o644, "n1.key": 0o600}
 
 
@@ -107,7 +108,7 @@ def test_existing_file_is_overwritten_only_with_force(
     with pytest.raises(Stop, match=f"{name} exists: --force replaces it"):
         make_user(directory, "ann")
     assert sorted(path.name for path in directory.iterdir()) == sorted(
-        ["ca.key", "ca.pem", name, "precious"]
+        [".gitignore", "ca.key", "ca.pem", name, "precious"]
     )
     make_user(directory, "ann", force=True)
     assert existing.read_text() == "mine"

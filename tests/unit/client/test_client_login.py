@@ -329,6 +329,6 @@ def test_invalid_grant_is_rejected(arguments: tuple[object, ...], reason: str) -
         users._grants(*arguments)  # type: ignore[arg-type]
 
 
-def test_empty_prefix_grant_excludes_reserved_keys() -> None:
-    (grant,) = users._grants(None, None, None, "", True, False)
+def test_grant_of_everything_excludes_reserved_keys() -> None:
+    (grant,) = users._grants(None, None, None, None, True, False, everything=True)
     assert (grant.key, grant.range_end) == (b"\x01", b"\x00")

@@ -97,7 +97,7 @@ async def test_invalid_users_and_permissions_change_nothing(tmp_path):
         for fields, expected in users:
             call = served.etcd.UserAdd(pb.AuthUserAddRequest(**fields))
             assert await failure(call) == as_reported(expected)
-        request = pb.AuthUserAddRequest(name="a:b", options={"no_password": True})
+        request = pb.AuthUserAddRequest(name=" a", options={"no_password": True})
         assert "not a valid user name" in (await failure(served.etcd.UserAdd(request)))[1]
         call = served.etcd.RoleGrantPermission(pb.AuthRoleGrantPermissionRequest(name="team"))
         assert await failure(call) == as_reported(auth.PERMISSION_NOT_GIVEN)
