@@ -22,7 +22,7 @@ _REFERENCE = re.compile(r"\$\{([^}:\n]*)\}")
 _NOT_TEXT = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\udc80-\udcff]")
 """Control characters other than tab and line feed, and the bytes that are not UTF-8."""
 _READ_DIFFERENTLY = re.compile(r"'|\$\{|\\\\|\\\Z")
-"""What sh and python-dotenv do not read alike in single quotes."""
+"""Text that sh and python-dotenv read differently in single quotes."""
 _LITERAL_REFERENCE = "${:-$}{"
 """python-dotenv has no escape for ``${``, but does not expand the default of a reference."""
 _UNREADABLE = "expected NAME=VALUE; check the name and the quotes"
