@@ -1,4 +1,4 @@
-"""What remains after a user or a member is removed."""
+"""The access and the keys that remain after a user or a member is removed."""
 
 import asyncio
 import contextlib
