@@ -312,8 +312,6 @@ class NodeStatus:
     """The serial number of the node's TLS certificate, in hexadecimal."""
     accepts_plaintext: bool = False
     """Whether the node accepts connections without TLS."""
-    listens_beyond_loopback: bool = False
-    """Whether the node's `listen` address accepts connections from other machines."""
     auth_enabled: bool = False
     administrators: int = 0
     """The number of users who may manage users and roles (the capability `users`)."""
@@ -341,6 +339,8 @@ class NodeStatus:
     """The free space on the disk of the write-ahead log."""
     state_free_bytes: int = 0
     """The free space on the disk of the state."""
+    listens_beyond_loopback: bool = False
+    """Whether the node's `listen` address accepts connections from other machines."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.

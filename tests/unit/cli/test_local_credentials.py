@@ -17,7 +17,7 @@ from tests.kit.tls import handshake
 
 
 def contents(directory: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in (directory / "certificates").iterdir()}
+    return {path.name: path.read_bytes() for path in (directory / "certificates").glob("?*.*")}
 
 
 def test_missing_certificates_are_created_and_existing_ones_kept(
