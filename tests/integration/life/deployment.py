@@ -17,6 +17,7 @@ async def deploy(site: Site) -> None:
     site.machines = [await site.new_machine() for _ in range(3)]
     for machine in site.machines:
         machine.configure(initial_cluster=site.initial_cluster, partitions=2)
+        machine.configure(initial_level=RELEASES[-1].level)  # allows a rollback
         machine.start()
     await site.healthy()
     await site.sh(systemd.command("auth enable"))
@@ -31,6 +32,9 @@ async def deploy(site: Site) -> None:
 
 async def roll_back_and_upgrade(site: Site) -> None:
     """Install the previous release on one node at a time, and then the current one."""
+    async with site.client() as kv:
+        if (await kv.membership()).level > RELEASES[-1].level:
+            return  # a forced recovery has raised the feature level
     upgrade = Section("upgrades.md", "Rolling upgrade")
     settings = [machine.settings for machine in site.machines]
     for machine in site.machines:
