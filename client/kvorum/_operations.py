@@ -5,11 +5,9 @@ key space. Keys that start with a zero byte are reserved for the cluster and for
 locks. Users can neither name nor scan them; recipes use `RecipeKey`.
 """
 
-import contextlib
 import fnmatch
 import math
 import re
-import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -156,6 +154,28 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
     return first or FIRST_KEY, last
 
 
+def start_of(
+    method: str, first: Bytes | None, start: Bytes | None, end: Bytes | None
+) -> Bytes | None:
+    """Return the start of a range that `method` got positionally (`first`) or by name (`start`).
+
+    A positional start requires an `end`. Alone, it looks like a prefix or a single key.
+    """
+    if first is None:
+        return start
+    if start is not None:
+        raise TypeError(
+            f"{method}() got multiple values for argument 'start'; pass the first key either "
+            "as the first positional argument or as start=, not both"
+        )
+    if end is None:
+        raise InvalidRequest(
+            f"{method}({first!r}) has a start but no end; pass prefix= for the keys that start "
+            "with this text, or start= for all keys from it on"
+        )
+    return first
+
+
 def glob_of(
     pattern: Bytes, key: bytes, range_end: bytes
 ) -> tuple[bytes, bytes, Callable[[bytes], object]]:
@@ -183,21 +203,23 @@ def glob_of(
     )
 
 
-def check_everything(key: bytes, range_end: bytes, everything: bool) -> str | None:
-    """Return a warning if a range covers all keys although `everything` is false. The usual cause
-    is a prefix that comes from an unset variable.
+def range_to_delete(
+    start: Bytes | None, end: Bytes | None, prefix: Bytes | None, everything: bool
+) -> tuple[bytes, bytes]:
+    """Like `range_of`, but the range must cover all keys exactly if `everything` is set.
 
-    Raise `InvalidRequest` if `everything` is combined with a narrower range.
+    The usual cause of a range that covers all keys is a prefix from an unset variable.
     """
+    key, range_end = range_of(start, end, prefix)
     covers_all = (key, range_end) == (FIRST_KEY, TO_THE_END)
     if everything and not covers_all:
         raise InvalidRequest("give either a range or everything=True, not both")
     if covers_all and not everything:
-        return (
+        raise InvalidRequest(
             "the range to delete is empty or missing, so it covers every key; pass everything=True "
             "if that is intended"
         )
-    return None
+    return key, range_end
 
 
 # --- Operations ---
@@ -263,8 +285,7 @@ class DeleteRange:
         end: The end of the range (exclusive). Defaults to the end of the key space.
         prefix: Select the keys with this prefix, instead of `start` and `end`.
         previous: Include the deleted items in the result.
-        everything: Confirm that all keys should be deleted. Without it, arguments that select all
-            keys, such as `prefix=""` or no bounds at all, cause a warning.
+        everything: Delete all keys. Without it, a range that covers all keys is rejected.
     """
 
     start: Bytes | None = None
@@ -272,12 +293,6 @@ class DeleteRange:
     prefix: Bytes | None = None
     previous: bool = False
     everything: bool = False
-
-    def __post_init__(self) -> None:
-        with contextlib.suppress(InvalidRequest, TypeError):  # the txn reports an invalid range
-            key, end = range_of(self.start, self.end, self.prefix)
-            if warning := check_everything(key, end, self.everything):
-                warnings.warn(warning, stacklevel=3)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -532,9 +547,9 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
             target.delete.key = as_key(operation.key)
             target.delete.previous = operation.previous
         case DeleteRange():
-            key, end = range_of(operation.start, operation.end, operation.prefix)
-            # This raises for contradictory arguments. `DeleteRange` has issued the warning.
-            check_everything(key, end, operation.everything)
+            key, end = range_to_delete(
+                operation.start, operation.end, operation.prefix, operation.everything
+            )
             target.delete_range.key, target.delete_range.range_end = key, end
             target.delete_range.previous = operation.previous
             target.delete_range.atomic = True

@@ -92,7 +92,7 @@ async def perform(kv: kvorum.AsyncClient, operation: Operation) -> Outcome:
             found = await kv.get(key)
             return Found(0, () if found is None else (_item(found),))
         case Scan(start, end):
-            return Found(0, tuple([_item(item) async for item in kv.scan(start, end)]))
+            return Found(0, tuple([_item(item) async for item in kv.scan(start=start, end=end)]))
         case Transaction() if is_compare_and_set(operation):
             return await _compare_and_set(kv, operation)
         case Transaction():

@@ -9,7 +9,6 @@ from types import FrameType
 from kvorum._io.green import spawn_in_main_thread
 from kvorum._io.loop_runner import background_loop
 from kvorum._io.loop_thread import waiting_frame
-from kvorum._types import Bytes
 
 
 def warn_application(message: str) -> None:
@@ -50,25 +49,6 @@ def prepare_warning(message: str) -> Callable[[], None]:
 def warn_if_string(items: object, name: str) -> None:
     if isinstance(items, str):
         warn_application(f"{name} is a string, so each character counts as one item; pass a list")
-
-
-def start_of(
-    method: str, first: Bytes | None, start: Bytes | None, end: Bytes | None, warning: str
-) -> Bytes | None:
-    """Return the start of a range that was passed to `method` positionally (`first`) or by name
-    (`start`). Issue `warning` if a positional start has no `end`, because such a call looks as if
-    it selected one key or a prefix.
-    """
-    if first is None:
-        return start
-    if start is not None:
-        raise TypeError(
-            f"{method}() got multiple values for argument 'start'; pass the first key either "
-            "as the first positional argument or as start=, not both"
-        )
-    if end is None:
-        warn_application(warning)
-    return first
 
 
 def is_in_sdk(frame: FrameType) -> bool:

@@ -27,6 +27,7 @@ from kvorum._operations import (
     as_seconds,
     glob_of,
     range_of,
+    start_of,
 )
 from kvorum._types import (
     Bytes,
@@ -143,9 +144,11 @@ class ReadMethods(ClientBase):
 
     def scan(
         self,
-        start: Bytes | None = None,
+        first: Bytes | None = None,
+        /,
         end: Bytes | None = None,
         *,
+        start: Bytes | None = None,
         prefix: Bytes | None = None,
         match: Bytes | None = None,
         limit: int = 0,
@@ -163,6 +166,7 @@ class ReadMethods(ClientBase):
         together, but not at the same instant.
 
         Args:
+            first: The positional form of `start`, which requires `end`.
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
@@ -190,7 +194,7 @@ class ReadMethods(ClientBase):
             await kv.put_many({"user/1": "Ada", "user/2": "Grace", "group/1": "all"})
             assert [item.value async for item in kv.scan(prefix="user/")] == [b"Ada", b"Grace"]
         """
-        key, range_end = range_of(start, end, prefix)
+        key, range_end = range_of(start_of("scan", first, start, end), end, prefix)
         if limit < 0 or page_size < 1:
             raise InvalidRequest(
                 f"limit must be at least 0 and page_size at least 1, but they are {limit} and "
@@ -227,9 +231,11 @@ class ReadMethods(ClientBase):
 
     async def count(
         self,
-        start: Bytes | None = None,
+        first: Bytes | None = None,
+        /,
         end: Bytes | None = None,
         *,
+        start: Bytes | None = None,
         prefix: Bytes | None = None,
         max_staleness: Duration | None = None,
         timeout: Duration | None = None,
@@ -241,6 +247,7 @@ class ReadMethods(ClientBase):
         it keeps that total up to date and does not need to count them again.
 
         Args:
+            first: The positional form of `start`, which requires `end`.
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
@@ -259,7 +266,7 @@ class ReadMethods(ClientBase):
             await kv.put_many({"user/1": "Ada", "user/2": "Grace"})
             assert await kv.count(prefix="user/") == 2
         """
-        key, range_end = range_of(start, end, prefix)
+        key, range_end = range_of(start_of("count", first, start, end), end, prefix)
         query = Query()
         query.range.key, query.range.range_end = key, range_end
         query.range.count_only = True

@@ -102,13 +102,21 @@ async def delete_atomically(
         return result
     try:
         return await client.delete_range(
-            start=keys.start, end=keys.end, prefix=keys.prefix, atomic=True
+            start=keys.start,
+            end=keys.end,
+            prefix=keys.prefix,
+            everything=keys.everything,
+            atomic=True,
         )
     except RangeTooLarge:
         return None
     except SeveralPartitions:
         found = client.scan(
-            keys.start, keys.end, prefix=keys.prefix, keys_only=True, limit=DELETED_KEYS_MAX + 1
+            start=keys.start,
+            end=keys.end,
+            prefix=keys.prefix,
+            keys_only=True,
+            limit=DELETED_KEYS_MAX + 1,
         )
     # Each of these errors guarantees that nothing was deleted, and batches may still succeed.
     with suppress(Conflict, DiskFull, InvalidRequest, Locked, PermissionDenied, TransactionAborted):
@@ -164,7 +172,7 @@ async def _run(t: Transaction, operation: Operation) -> OperationResult:
             assert item is not None, "the increment creates the key"
             return int(item.value)
         case DeleteRange():
-            found = t.scan(operation.start, operation.end, prefix=operation.prefix)
+            found = t.scan(start=operation.start, end=operation.end, prefix=operation.prefix)
             keys = [item.key async for item in found]
             for key in keys:
                 t.delete(key)
@@ -179,7 +187,9 @@ async def _scan(t: Transaction, scan: Scan) -> ScanResult:
     limit = 0 if scan.count_only else scan.limit
     # One more item shows whether the limit truncates the result, and at which key.
     read_limit = limit + 1 if limit else 0
-    found = t.scan(scan.start, scan.end, prefix=scan.prefix, limit=read_limit, reverse=scan.reverse)
+    found = t.scan(
+        start=scan.start, end=scan.end, prefix=scan.prefix, limit=read_limit, reverse=scan.reverse
+    )
     items = [item async for item in found]
     if scan.count_only:
         return ScanResult(NO_REVISION, (), len(items), b"")

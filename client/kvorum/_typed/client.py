@@ -278,9 +278,11 @@ class TypedClient(Generic[T]):
 
     def scan(
         self,
-        start: Bytes | None = None,
+        first: Bytes | None = None,
+        /,
         end: Bytes | None = None,
         *,
+        start: Bytes | None = None,
         prefix: Bytes | None = None,
         match: Bytes | None = None,
         limit: int = 0,
@@ -298,8 +300,9 @@ class TypedClient(Generic[T]):
             assert [item.value async for item in kv.typed(JSON).scan(prefix="age/")] == [36, 85]
         """
         items = self._client.scan(
-            start,
+            first,
             end,
+            start=start,
             prefix=prefix,
             match=match,
             limit=limit,

@@ -91,9 +91,11 @@ class TypedTransaction(Generic[T]):
 
     def scan(
         self,
-        start: Bytes | None = None,
+        first: Bytes | None = None,
+        /,
         end: Bytes | None = None,
         *,
+        start: Bytes | None = None,
         prefix: Bytes | None = None,
         limit: int = 0,
         reverse: bool = False,
@@ -106,7 +108,9 @@ class TypedTransaction(Generic[T]):
                 t.put("cart/tea", 1)
                 assert [item.value async for item in t.scan(prefix="cart/")] == [1]
         """
-        items = self._transaction.scan(start, end, prefix=prefix, limit=limit, reverse=reverse)
+        items = self._transaction.scan(
+            first, end, start=start, prefix=prefix, limit=limit, reverse=reverse
+        )
         return typed_items(items, self._codec)
 
     def put(

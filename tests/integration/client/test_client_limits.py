@@ -44,7 +44,7 @@ async def transaction(kv: AsyncClient) -> None:
 
 async def scan(kv: AsyncClient, start: str = KEY, revision: int = 0) -> Item:
     """Return the first item of a scan."""
-    return await anext(kv.scan(start, revision=revision))
+    return await anext(kv.scan(start=start, revision=revision))
 
 
 async def watch(kv: AsyncClient) -> None:

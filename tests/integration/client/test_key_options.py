@@ -1,7 +1,6 @@
 """Expiry in compare-and-set and increment, durations, and ranges that are easy to get wrong."""
 
 import asyncio
-import warnings
 from datetime import timedelta
 
 import pytest
@@ -15,6 +14,7 @@ from kvorum import (
     InvalidRequest,
     Locked,
     OutOfBounds,
+    Txn,
 )
 from kvorum._kv.key_dict import KeyDict
 from tests.kit.local_node import local_node
@@ -98,34 +98,51 @@ async def test_results_of_bulk_calls_accept_str_keys(kv):
     assert items == {"é".encode(): await kv.get("é"), b"absent": None}
 
 
-async def test_deleting_all_keys_by_accident_warns_before_the_delete(kv):
+@pytest.mark.parametrize("bounds", [{}, {"prefix": ""}, {"prefix": None}, {"start": ""}])
+async def test_deleting_all_keys_requires_everything(kv, bounds):
     await kv.put("a", "1")
-    for unbounded_range in ({"prefix": ""}, {"prefix": None}, {"start": ""}):
-        with warnings.catch_warnings(action="error"):
-            with pytest.raises(UserWarning, match="everything=True"):
-                await kv.delete_range(**unbounded_range)
-            with pytest.raises(UserWarning, match="everything=True"):
-                DeleteRange(**unbounded_range)
+    with pytest.raises(InvalidRequest, match="everything=True"):
+        await kv.delete_range(**bounds)
+    with pytest.raises(InvalidRequest, match="everything=True"):
+        await kv.txn(then=[Txn(then=[DeleteRange(**bounds)])])
+    assert (await kv.delete_range(**bounds, everything=True)).deleted == 1
+
+
+async def test_everything_with_a_narrower_range_is_rejected(kv):
     with pytest.raises(InvalidRequest, match="not both"):
         await kv.delete_range(prefix="a", everything=True)
     with pytest.raises(InvalidRequest, match="not both"):
         await kv.txn(then=[DeleteRange(prefix="a", everything=True)])
-    with pytest.warns(UserWarning, match="every key") as caught:
-        assert (await kv.delete_range(prefix="")).deleted == 1
-    assert caught[0].filename == __file__
 
 
-async def test_delete_range_with_only_a_positional_start_warns_before_the_delete(kv):
-    await kv.put_many({"a": "", "tmp/1": "", "user": ""})
-    with warnings.catch_warnings(action="error"):
-        with pytest.raises(UserWarning, match="prefix="):
-            await kv.delete_range("tmp/")
-        assert (await kv.delete_range("tmp/", end="tmp0")).deleted == 1
-        assert (await kv.delete_range(start="tmp/")).deleted == 1
-    with pytest.warns(UserWarning, match="prefix="):
-        assert (await kv.delete_range("a")).deleted == 1
-    with pytest.raises(TypeError, match="multiple values"):
-        await kv.delete_range("a", start="b")
+def test_positional_start_requires_an_end(cluster):
+    def size_of_view(*bounds, **options):
+        with kv.view(*bounds, **options) as view:
+            return len(view)
+
+    def delete(*bounds, **options):
+        return kv.delete_range(*bounds, **options).deleted
+
+    def size_of(scan):
+        return lambda *bounds, **options: len(list(scan(*bounds, **options)))
+
+    def in_transaction(client):
+        return lambda *bounds, **options: client.run_transaction(
+            lambda t: size_of(t.scan)(*bounds, **options)
+        )
+
+    with Client(cluster.endpoints, namespace="ranges") as kv:
+        typed = kv.typed(TEXT)
+        scans = size_of(kv.scan), size_of(typed.scan), in_transaction(kv), in_transaction(typed)
+        for size in (kv.count, size_of_view, *scans, delete):
+            kv.put_many({"a": "", "tmp/1": "", "user": ""})
+            with pytest.raises(InvalidRequest, match=r"\('tmp/'\) .* prefix= .* start="):
+                size("tmp/")
+            with pytest.raises(TypeError, match="multiple values"):
+                size("a", start="b")
+            assert size("tmp/", "tmp0") == 1
+            kv.put("tmp/1", "")
+            assert size(start="tmp/") == 2
 
 
 async def test_string_instead_of_a_list_warns(kv):
@@ -146,30 +163,12 @@ def test_abbreviated_cluster_id_is_rejected():
         AsyncClient(cluster_id="4b87…92")
 
 
-def test_warnings_of_the_blocking_client_point_to_each_call(cluster):
-    with (
-        Client(cluster.endpoints) as kv,
-        warnings.catch_warnings(record=True, action="default") as caught,
-    ):
-        kv.view("a")
-        kv.delete_range(prefix="")
-        kv.delete_range(prefix="")
-        kv.put("a", "1")
-        warnings.simplefilter("error")
-        with pytest.raises(UserWarning, match="everything=True"):
-            kv.delete_range(prefix="")
-        assert kv.count() == 1
-    assert [one.filename for one in caught if one.category is UserWarning] == [__file__] * 3
-
-
-async def test_view_of_one_key_and_of_an_open_range(kv):
+async def test_view_of_one_key_and_of_a_range(kv):
     await kv.put_many({"config": "1", "config/a": "2", "z": "3"})
-    with pytest.warns(UserWarning, match="key="):
-        open_range = kv.view("config")
-    async with open_range, kv.view(key="config") as one, kv.view("config", "d") as bounded:
+    async with kv.view(key="config") as one, kv.view("config", "d") as bounded:
         await kv.put("config", "4")
         await one.wait_for()
-        assert (len(open_range), len(bounded), one["config"].text, len(one)) == (3, 2, "4", 1)
+        assert (len(bounded), one["config"].text, len(one)) == (2, "4", 1)
     with pytest.raises(InvalidRequest, match="not both"):
         kv.view(key="config", prefix="config/")
 
