@@ -30,6 +30,13 @@ UINT32_MAX = (1 << 32) - 1
 DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 """The format of the integers that `increment` accepts. A match may exceed 64 bits."""
 
+_PLAIN_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
+"""A number without leading zeros. Such texts do not sort in the order of their values."""
+_NOT_NUMERIC = (
+    'values are compared as bytes, so "4" > "29"; to bound a number, use increment with a minimum '
+    "or maximum"
+)
+
 TXN_DEPTH_MAX = 32
 """The client's limit on nested txns. A node could not parse a very deep txn, which would fail all
 requests in its frame.
@@ -66,6 +73,12 @@ def as_payload(value: Bytes) -> bytes:
             "example with json.dumps"
         )
     return as_bytes(value, "value")
+
+
+def reject_string(items: object, name: str) -> None:
+    """Raise `TypeError` if `items`, which must be a collection, is one string."""
+    if isinstance(items, (str, bytes)):
+        raise TypeError(f"{name} is a single string; pass a list, even for one item")
 
 
 def as_text(value: str, name: str) -> str:
@@ -297,7 +310,7 @@ class DeleteRange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scan:
-    """A txn operation that reads one page of a range. Its result is a `ScanResult`.
+    """A txn operation that reads a range. Its result is a `ScanResult`.
 
     Construct it and pass it to `AsyncClient.txn`.
 
@@ -305,7 +318,7 @@ class Scan:
         start: The first key of the range. Defaults to the start of the key space.
         end: The end of the range (exclusive). Defaults to the end of the key space.
         prefix: Select the keys with this prefix, instead of `start` and `end`.
-        limit: The maximum number of items; 0 means as many as fit into the txn's response.
+        limit: The maximum number of items; 0 means no limit.
         reverse: Read in descending key order.
         keys_only: Omit the values.
         count_only: Return only the number of keys.
@@ -432,13 +445,15 @@ class Field:
         message = wire.Compare(relation=relation, key=self._key, range_end=self._end)
         if self._name == "value":
             if not isinstance(other, (str, bytes)):
-                hint = (
-                    '; values are compared as bytes, so "4" > "29"; to bound a number, use '
-                    "increment with a minimum or maximum"
-                )
                 raise TypeError(
                     f"a value must be compared with str or bytes, not {type(other).__name__}"
-                    + (hint if isinstance(other, (int, float)) else "")
+                    + (f"; {_NOT_NUMERIC}" if isinstance(other, (int, float)) else "")
+                )
+            is_ordered = relation in (wire.Compare.LESS, wire.Compare.GREATER)
+            if is_ordered and isinstance(other, str) and _PLAIN_NUMBER.fullmatch(other):
+                raise InvalidRequest(
+                    f"cannot order a value by the number {other!r}: {_NOT_NUMERIC}; to compare "
+                    f"text, pass bytes, as in {other.encode()!r}"
                 )
             message.value = as_bytes(other, "value")
         else:

@@ -12,7 +12,7 @@ from kvorum._io.loop_thread import waiting_frame
 
 
 def warn_application(message: str) -> None:
-    warn = prepare_warning(message)
+    warn = _prepare_warning(message)
     # With gevent or eventlet, the loop's thread can wait forever for a log handler's lock.
     if not (background_loop() and _is_only_logged() and spawn_in_main_thread(warn)):
         warn()
@@ -25,7 +25,7 @@ def _is_only_logged() -> bool:
     return is_captured and not issubclass(UserWarning, raised)
 
 
-def prepare_warning(message: str) -> Callable[[], None]:
+def _prepare_warning(message: str) -> Callable[[], None]:
     """Return a function that issues a `UserWarning` for the application's current source line."""
     # The `stacklevel` argument of `warnings.warn` cannot find that line, because a method of the
     # blocking client runs in another thread.
@@ -44,11 +44,6 @@ def prepare_warning(message: str) -> Callable[[], None]:
         module=frame.f_globals.get("__name__", "<string>"),
         registry=frame.f_globals.setdefault("__warningregistry__", {}),
     )
-
-
-def warn_if_string(items: object, name: str) -> None:
-    if isinstance(items, str):
-        warn_application(f"{name} is a string, so each character counts as one item; pass a list")
 
 
 def is_in_sdk(frame: FrameType) -> bool:

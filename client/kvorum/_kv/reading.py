@@ -16,7 +16,6 @@ from kvorum._core.results import (
 )
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller, Pending
-from kvorum._io.user_warning import warn_if_string
 from kvorum._kv.base import ClientBase
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.timeline import Revisions, Timeline, as_point
@@ -27,6 +26,7 @@ from kvorum._operations import (
     as_seconds,
     glob_of,
     range_of,
+    reject_string,
     start_of,
 )
 from kvorum._types import (
@@ -123,7 +123,7 @@ class ReadMethods(ClientBase):
             items = await kv.get_many(["a", "b"])
             assert items["a"].value == b"1" and items[b"b"] is None
         """
-        warn_if_string(keys, "keys")
+        reject_string(keys, "keys")
         names = list(dict.fromkeys(map(as_key, keys)))
         template = Query()
         stale = max_staleness is not None

@@ -6,8 +6,8 @@ The response to a txn has a size limit, which can truncate three kinds of reads:
 - A truncated count looks like the total, but is too low.
 - A truncated scan reports the key at which to continue.
 
-This module repeats truncated gets and counts, at the revision that the txn saw. It leaves scans
-unchanged, because the application can continue them.
+This module repeats truncated gets and counts, and continues truncated scans, at the revision that
+the txn saw.
 
 Gets are truncated only below feature level 5. From that level on, a node rejects a txn whose get
 does not fit into the response.
@@ -54,31 +54,35 @@ async def complete_reads(
     deadline: float,
     bytes_max: int | None = None,
 ) -> None:
-    """Repeat the truncated gets and counts of `txn`, and store their results in `response`.
+    """Complete the truncated reads of `txn`, and store their results in `response`.
 
-    `deadline` is a time of the event loop, and `bytes_max` limits the completed response. A count
-    that cannot be repeated stays marked as truncated, without an error.
+    `deadline` is a time of the event loop. `bytes_max` limits the completed response; with it,
+    scans stay truncated, because the caller can continue them. A count that cannot be repeated, or
+    a scan whose data is in no revision, also stays marked as truncated, without an error.
 
     Raises:
         UnknownOutcome: A missing value could not be fetched, and the txn changed a key.
         KvorumError: A missing value could not be fetched, and the txn changed nothing.
     """
     steps = list(_executed(txn, response))
-    truncated = list(_truncated(steps))
+    truncated = list(_truncated(steps, with_scans=bytes_max is None))
     if not truncated:
         return
     writes = list(_writes(steps))
     gets: list[_Read] = []
     counts: list[_Read] = []
+    scans: list[_Read] = []
     for position, read, result in truncated:
         revision = read.revision or _revision_seen(read, position, writes, response.revision)
         if revision:
             query = wire.Query(range=read)
             query.range.revision = revision
-            if read.range_end:
+            if not read.range_end:
+                gets.append(_Read(query, result))
+            elif read.count_only:
                 counts.append(_Read(query, result))
             else:
-                gets.append(_Read(query, result))
+                scans.append(_Read(query, result))
         elif not read.range_end:
             raise UnknownOutcome(
                 f"txn was applied at revision {response.revision}, so do not retry it, but the "
@@ -93,6 +97,8 @@ async def complete_reads(
                 raise LimitExceeded(
                     f"the results of the txn exceed {bytes_max} bytes; read fewer keys in one txn"
                 )
+        for scan in scans:
+            await _continue(caller, route, scan, deadline)
     except KvorumError as error:
         if not writes:
             raise
@@ -109,7 +115,8 @@ async def complete_reads(
 
 
 def has_truncated_reads(txn: wire.Txn, response: wire.TxnResult) -> bool:
-    return any(_truncated(list(_executed(txn, response))))
+    """Return whether a get or a count of `txn` is truncated."""
+    return any(_truncated(list(_executed(txn, response)), with_scans=False))
 
 
 async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline: float) -> None:
@@ -118,6 +125,27 @@ async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline
     for read, page in zip(reads, await caller.finish_all(calls), strict=True):
         page.revision = read.result.revision  # keep the revision of the txn
         read.result.CopyFrom(page)
+
+
+async def _continue(caller: Caller, route: Route, scan: _Read, deadline: float) -> None:
+    request, result = scan.query.range, scan.result
+    request.allows_short_page = True
+    limit = request.limit
+    while _lacks_items(result, limit):
+        if request.reverse:
+            request.range_end = result.next_key + b"\x00"  # the end is exclusive
+        else:
+            request.key = result.next_key
+        request.limit = limit - len(result.items) if limit else 0
+        seconds = deadline - asyncio.get_running_loop().time()
+        page = await caller.query(route, scan.query, _RANGE, seconds)
+        result.items.extend(page.items)
+        result.count, result.next_key = len(result.items), page.next_key
+
+
+def _lacks_items(result: wire.RangeResult, limit: int) -> bool:
+    """Return whether a scan has ended before both its `limit` and the end of its range."""
+    return bool(result.next_key) and not 0 < limit <= len(result.items)
 
 
 def _executed(
@@ -133,13 +161,14 @@ def _executed(
 
 
 def _truncated(
-    steps: Sequence[tuple[wire.Operation, wire.Result]],
+    steps: Sequence[tuple[wire.Operation, wire.Result]], *, with_scans: bool
 ) -> Iterator[tuple[int, wire.Range, wire.RangeResult]]:
-    """Yield the position, the request and the result of each truncated get or count."""
+    """Yield the position, the request and the result of each truncated read."""
     for position, (operation, result) in enumerate(steps):
-        is_get_or_count = operation.range.count_only or not operation.range.range_end
-        if result.range.next_key and is_get_or_count:
-            yield position, operation.range, result.range
+        read = operation.range
+        is_scan = bool(read.range_end) and not read.count_only
+        if _lacks_items(result.range, read.limit) and (with_scans or not is_scan):
+            yield position, read, result.range
 
 
 def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Write]:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from kvorum._io.user_warning import warn_application
+from kvorum._errors import InvalidRequest
 
 
 @dataclass(eq=False)
@@ -49,9 +49,9 @@ class Blocks:
         if self.outermost is None:
             self.outermost = block
         elif self.outermost.is_manual and block.is_manual:
-            warn_application(
-                "the transaction was entered twice without a 'with' statement, so it commits only "
-                "after both blocks have ended without an exception; enter it once, or use 'with'"
+            raise InvalidRequest(
+                "the transaction was entered twice without a 'with' statement, so it cannot tell "
+                "which exit should commit; enter it once, or use 'with'"
             )
         self._open.append(block)
 

@@ -178,7 +178,7 @@ class PutResult:
 class DeleteResult:
     """The result of deleting one key.
 
-    Returned by `AsyncClient.delete`; users do not construct it.
+    Returned by `AsyncClient.delete`; users do not construct it. It is true if the key existed.
 
     Attributes:
         revision: The partition's revision after the delete.
@@ -190,12 +190,16 @@ class DeleteResult:
     deleted: bool
     previous: Item | None = None
 
+    def __bool__(self) -> bool:
+        return self.deleted
+
 
 @dataclass(frozen=True, slots=True)
 class DeleteRangeResult:
     """The result of deleting a range.
 
-    Returned by `AsyncClient.delete_range`; users do not construct it.
+    Returned by `AsyncClient.delete_range`; users do not construct it. It is true if any key was
+    deleted.
 
     Attributes:
         revision: The partition's revision after the delete; 0 if the range spans partitions.
@@ -206,6 +210,9 @@ class DeleteRangeResult:
     revision: int
     deleted: int
     previous: tuple[Item, ...] = ()
+
+    def __bool__(self) -> bool:
+        return self.deleted > 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +249,7 @@ OperationResult: TypeAlias = Union[
 class TxnResult:
     """The result of a txn, an atomic if/then/else request like etcd's Txn.
 
-    Returned by `AsyncClient.txn`; users do not construct it.
+    Returned by `AsyncClient.txn`; users do not construct it. It is true if the conditions held.
 
     Attributes:
         succeeded: True if the `then` branch ran, False if `otherwise` ran.
@@ -253,3 +260,6 @@ class TxnResult:
     succeeded: bool
     revision: int
     results: tuple[OperationResult, ...]
+
+    def __bool__(self) -> bool:
+        return self.succeeded

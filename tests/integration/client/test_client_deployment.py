@@ -232,13 +232,13 @@ def test_client_warns_while_a_greenlet_uses_the_log_handler(cluster: Cluster, fi
     handler.emit = lambda record: lines.append(record.getMessage())
     logging.getLogger("py.warnings").addHandler(handler)
     logging.captureWarnings(True)
-    with client() as kv:
+    with client() as kv, kv.lock("warned"):
         with handler.lock:
-            kv.get_many("ab")
+            kv.lock("warned").acquire(timeout=0.001)
         until(lambda: lines)
         assert lines[0].startswith("<string>:")
         warnings.simplefilter("error", UserWarning)
-        assert raises(UserWarning, lambda: kv.get_many("ab"))
+        assert raises(UserWarning, lambda: kv.lock("warned").acquire(timeout=0.001))
     """
     check(code, cluster.endpoints, first=first)
 
@@ -318,10 +318,11 @@ def test_garbage_collection_during_a_warning_does_not_deadlock(cluster: Cluster)
     with client() as kv, warnings.catch_warnings(record=True, action="always") as issued:
         # Freeing a `local` needs the interpreter's lock that `sys._current_frames` holds.
         gc.callbacks.append(lambda phase, info: threading.local())
-        gc.set_threshold(1, 1000)
-        for _ in range(50):
-            kv.get_many("k")
-            assert gc.isenabled()
+        with kv.lock("collected"):
+            gc.set_threshold(1, 1000)
+            for _ in range(50):
+                kv.lock("collected").acquire(timeout=0.001)
+                assert gc.isenabled()
         gc.callbacks.clear()
     assert len(issued) == 50
     """
@@ -369,7 +370,7 @@ def test_greenlets_share_a_client_and_own_their_locks(
     def borrow():
         assert raises(kvorum.LockLost, lambda: lock.fence) and not lock.try_acquire()
         with warnings.catch_warnings(record=True) as caught:
-            kv.get_many("ab")
+            kv.get_many(["a", "b"])
         assert caught[0].filename == "<string>"
 
     with lock:

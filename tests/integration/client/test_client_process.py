@@ -145,25 +145,3 @@ def test_client_under_freezegun_times_out_and_renews_locks(cluster: Cluster) -> 
             print("renewed")
     """
     assert output_of(code, cluster.endpoints, UNREACHABLE) == "timed out\nrenewed\n"
-
-
-def test_transaction_that_is_never_entered_warns(cluster: Cluster) -> None:
-    code = """
-    async def forget():
-        async with kvorum.AsyncClient(sys.argv[1]) as other:
-            other.transaction().delete("collected")
-
-    asyncio.run(forget())
-    with kvorum.Client(sys.argv[1], timeout=30) as kv:
-        unused, early, forgotten = kv.transaction(), kv.transaction(), kv.transaction()
-        early.put("early", "1")
-        with early:
-            early.put("inside", "1")
-        forgotten.put("alive at exit", "1")
-        forgotten.put("second", "1")
-    """
-    lines = output_of(code, cluster.endpoints).splitlines()
-    first, second = (line for line in lines if "never committed" in line)
-    assert "b'collected'" in first
-    assert "b'alive at exit'" in second
-    assert second.startswith("<string>:")

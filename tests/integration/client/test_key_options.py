@@ -1,6 +1,7 @@
 """Expiry in compare-and-set and increment, durations, and ranges that are easy to get wrong."""
 
 import asyncio
+import operator
 from datetime import timedelta
 
 import pytest
@@ -14,6 +15,8 @@ from kvorum import (
     InvalidRequest,
     Locked,
     OutOfBounds,
+    Put,
+    Scan,
     Txn,
 )
 from kvorum._kv.key_dict import KeyDict
@@ -145,11 +148,48 @@ def test_positional_start_requires_an_end(cluster):
             assert size(start="tmp/") == 2
 
 
-async def test_string_instead_of_a_list_warns(kv):
-    with pytest.warns(UserWarning, match="keys is a string"):
-        assert list(await kv.get_many("ab")) == [b"a", b"b"]
-    with pytest.warns(UserWarning, match="values is a string"):
-        assert len(await kv.queue("letters").put_many("ab")) == 2
+@pytest.mark.parametrize("text", ["ab", b"ab"])
+async def test_string_instead_of_a_list_is_rejected(kv, text):
+    with pytest.raises(TypeError, match="keys is a single string"):
+        await kv.get_many(text)
+    with pytest.raises(TypeError, match="keys is a single string"):
+        await kv.run_transaction(lambda t: t.get_many(text))
+    with pytest.raises(TypeError, match="values is a single string"):
+        await kv.queue("letters").put_many(text)
+    assert await kv.queue("letters").size() == 0
+
+
+async def test_results_of_txns_and_deletes_are_true_only_if_they_took_effect(kv):
+    results = []
+    for _ in range(2):
+        results.append(await kv.txn(when=[kv.version("a") == 0], then=[Put("a", "1")]))
+    await kv.put("b", "1")
+    for _ in range(2):
+        results += [await kv.delete("a"), await kv.delete_range(prefix="b")]
+    assert list(map(bool, results)) == [True, False, True, True, False, False]
+
+
+async def test_ordering_by_a_plain_number_is_rejected(kv):
+    await kv.put("stock", "004")
+    for number in ("29", "0", "-3", "1.5"):
+        for relation in (operator.lt, operator.gt, lambda field, text: text < field):
+            with pytest.raises(InvalidRequest, match="minimum"):
+                relation(kv.value("stock"), number)
+    stock = kv.value("stock")
+    assert await kv.txn(when=[stock < "029", stock < b"29", stock < "2027-01-04", stock != "29"])
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+async def test_txn_returns_all_keys_that_it_scans_and_deletes(kv, reverse):
+    keys = [b"{q}%04d" % number for number in range(2500)]
+    await kv.put_many(dict.fromkeys(keys, "1"))
+    keys.sort(reverse=reverse)
+    scans = [Scan(prefix="{q}", reverse=reverse, limit=limit) for limit in (0, 1200)]
+    result = await kv.txn(then=[*scans, DeleteRange(prefix="{q}"), scans[0]])
+    whole, limited, deleted, after = result.results
+    assert ([item.key for item in whole.items], whole.count, whole.more) == (keys, 2500, False)
+    assert ([item.key for item in limited.items], limited.next_key) == (keys[:1200], keys[1200])
+    assert (deleted.deleted, after.items, after.more) == (2500, (), False)
 
 
 async def test_string_as_duration_is_rejected(kv):

@@ -1,7 +1,7 @@
 """Enter a transaction three times in every combination of ways, and exit in every order."""
 
 import inspect
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from itertools import permutations, product
 
 import pytest
@@ -55,12 +55,16 @@ async def test_blocks_commit_once_and_never_after_a_failed_write(cluster, is_blo
     async def check(t, key, ways, order, failing):
         stacks = []
         for way in ways:
-            is_ambiguous = stacks and "with" not in (ways[0], way)
-            with pytest.warns(UserWarning, match="twice") if is_ambiguous else nullcontext():
-                stacks.append(await enter(t, way))
+            if stacks and "with" not in (ways[0], way):
+                with pytest.raises(InvalidRequest, match="twice"):
+                    await enter(t, way)
+                for stack in reversed(stacks):
+                    await stack.aclose()
+                assert (await kv.get(key)).text == str(len(stacks))
+                return
+            stacks.append(await enter(t, way))
             t.increment(key)
-        deciding = [0] if ways[0] == "with" else [i for i in order if ways[i] != "with"]
-        end = order.index(deciding[-1])
+        end = order.index(0)
         has_failed = failing in order[: end + 1]
         for step, i in enumerate(order):
             if i == failing:
@@ -113,3 +117,21 @@ def test_repeated_exit_does_not_change_the_outcome(cluster):
 def test_exit_is_recognized_as_a_coroutine_function(kind):
     # `AsyncMock(spec=kind)` makes this check in Python 3.14.
     assert inspect.iscoroutinefunction(inspect.unwrap(inspect.getattr_static(kind, "__aexit__")))
+
+
+async def test_transaction_that_is_not_entered_rejects_reads_and_writes(kv):
+    t = kv.transaction()
+    uses = (
+        lambda: t.put("unentered", "1"),
+        lambda: t.delete("unentered"),
+        lambda: t.increment("unentered"),
+        lambda: t.enqueue(kv.queue("unentered"), "1"),
+        lambda: t.scan(prefix="unentered"),
+        lambda: t.get("unentered"),
+    )
+    for use in uses:
+        with pytest.raises(InvalidRequest, match="has not been entered"):
+            await use()
+    async with t:
+        t.increment("unentered")
+    assert (await kv.get("unentered")).text == "1"

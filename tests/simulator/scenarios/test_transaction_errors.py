@@ -164,15 +164,15 @@ def test_caught_conflict_of_a_nested_block_is_retried():
 
 
 @pytest.mark.parametrize("consumed", range(3))
-def test_scan_that_outlives_its_transaction_warns(consumed):
+def test_scan_that_outlives_its_transaction_raises(consumed):
     async def program(kv):
         await kv.put_many({"{a}1": "", "{a}2": ""})
         async with kv.transaction() as t:
             items = t.scan(prefix="{a}")
             for _ in range(consumed):
                 await anext(items)
-        with pytest.warns(UserWarning, match="not validated"):
-            assert len([item async for item in items]) == 2 - consumed
+        with pytest.raises(InvalidRequest, match="cannot be validated"):
+            await anext(items)
 
     run_client(program)
 
