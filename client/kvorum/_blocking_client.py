@@ -10,7 +10,7 @@ import os
 from collections.abc import Sequence
 from functools import partial
 from types import TracebackType
-from typing import Self
+from typing import Literal, Self
 
 from kvorum._blocking import Blocking, blocking, factory, iterating, plain
 from kvorum._client import AsyncClient
@@ -70,7 +70,7 @@ class Client(Blocking[AsyncClient]):
         password: str | None = None,
         password_file: str | os.PathLike[str] | None = None,
         token: str | None = None,
-        namespace: Bytes | None = None,
+        namespace: Bytes | Literal[False] | None = None,
         tracing: bool = True,
     ) -> None:
         client = AsyncClient(

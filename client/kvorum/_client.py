@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from importlib.util import find_spec
 from types import TracebackType
-from typing import Self, TypeVar, get_args
+from typing import Literal, Self, TypeVar, get_args
 
 from kvorum._cluster.backup import BackupMethods
 from kvorum._cluster.identity import IdentityMethods
@@ -52,6 +52,7 @@ from kvorum_proto.text.stray_characters import stray_character_warning, variable
 
 T = TypeVar("T")
 
+NAMESPACE_VARIABLE = "KVORUM_NAMESPACE"
 SECURITY_VARIABLES = (
     CA_VARIABLE,
     CERTIFICATE_VARIABLE,
@@ -150,7 +151,7 @@ class AsyncClient(
         token: A token from an earlier login, instead of a password. Defaults to `KVORUM_TOKEN`.
         namespace: A prefix for all keys, and for the names of locks, queues and similar objects.
             With `namespace="team-a"`, `kv.put("x", ...)` writes `team-a/x`, and `kv.scan()` reads
-            only keys under `team-a/`.
+            only keys under `team-a/`. Required if `KVORUM_NAMESPACE` is set; False means none.
         tracing: Whether to record an OpenTelemetry span for each call, if the application has set a
             tracer provider.
 
@@ -184,7 +185,7 @@ class AsyncClient(
         password: str | None = None,
         password_file: str | os.PathLike[str] | None = None,
         token: str | None = None,
-        namespace: Bytes | None = None,
+        namespace: Bytes | Literal[False] | None = None,
         tracing: bool = True,
     ) -> None:
         timeout = as_seconds(timeout)
@@ -315,14 +316,20 @@ class AsyncClient(
         """
         return await self._caller.connections.addresses()
 
-    @staticmethod
-    def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:
-        if namespace is None:
+    def _caller_type(self, namespace: Bytes | Literal[False] | None) -> Callable[..., Caller]:
+        # Using the variable would hide the keys that the program has written without a namespace.
+        if namespace is None and (name := self._variables.get(NAMESPACE_VARIABLE)):
+            raise InvalidRequest(
+                f"{NAMESPACE_VARIABLE} is {name!r}, but the library does not apply it; pass "
+                f"namespace=os.environ[{NAMESPACE_VARIABLE!r}], or namespace=False to use the keys "
+                "outside any namespace"
+            )
+        if namespace is None or namespace is False:
             return Caller
-        if isinstance(namespace, str):
-            warning = stray_character_warning(f"the namespace {namespace!r}", namespace)
-            if warning:
-                warn_application(warning)
+        if isinstance(namespace, str) and (
+            problem := stray_character_warning(f"the namespace {namespace!r}", namespace)
+        ):
+            raise InvalidRequest(f"{problem}; to keep this name, pass it to the library as bytes")
         return partial(NamespacedCaller, namespace)
 
 

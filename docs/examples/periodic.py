@@ -70,7 +70,7 @@ def main(period_seconds):
     signal.signal(signal.SIGTERM, request_stop)
     signal.signal(signal.SIGINT, request_stop)
     with Client() as kv:
-        reports = kv.queue("reports", retry_delay=1, deliveries_max=10)
+        reports = kv.queue("reports", deliveries_max=10)
         scheduler = schedule(kv, reports, period_seconds)
         reports.work(report, stop=stop)
         scheduler.shutdown(wait=False)  # closing the client ends a claim that waits out an outage

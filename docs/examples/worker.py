@@ -38,7 +38,7 @@ def main():
     signal.signal(signal.SIGTERM, request_stop)
     signal.signal(signal.SIGINT, request_stop)
     with Client() as kv, closing(open_results("results.db")) as results:
-        jobs = kv.queue("jobs", retry_delay=1, deliveries_max=10)
+        jobs = kv.queue("jobs", deliveries_max=10)
         jobs.work(lambda job: store(results, job, job.text.upper()), stop=stop)
 
 

@@ -153,11 +153,15 @@ async def run_detached(
         print_renderables(console(settings.color), *cluster_parts(cluster, views))
 
 
+def _client_of(cluster: LocalCluster) -> AsyncClient:
+    return AsyncClient(cluster.manifest.endpoints, tls=cluster.tls, namespace=False, tracing=False)
+
+
 async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
     """Poll until the cluster serves or startup fails or times out. Return the last views."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_SECONDS_MAX
-    async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls, tracing=False) as client:
+    async with _client_of(cluster) as client:
         watcher = StatusPoller(cluster, client)
         while not serves(views := await watcher.poll()) and loop.time() < deadline:
             dead = _dead(cluster, views)
@@ -207,9 +211,7 @@ async def run_in_foreground(
         try:
             cluster.start(cluster.manifest.nodes)
             directory_lock.close()
-            async with AsyncClient(
-                cluster.manifest.endpoints, tls=cluster.tls, tracing=False
-            ) as client:
+            async with _client_of(cluster) as client:
                 watcher = StatusPoller(cluster, client)
                 if sys.stdout.isatty() and not settings.json:
                     await _show_live(cluster, watcher, settings, stop_requested)

@@ -40,6 +40,7 @@ class KvorumStore:
                 tls=tls or False,
                 user=side.user,
                 password=side.password,
+                namespace=False,
                 tracing=False,
             )
 

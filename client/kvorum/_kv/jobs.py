@@ -13,18 +13,14 @@ class Completion:
 
     keys: tuple[bytes, ...]
     """The job's keys, which a transaction deletes in this order."""
-    needs_commit: bool = False
-    """Whether every error of a transaction returns the job to its queue. Set only if the queue has
-    retry options, because without them a job that always fails would block the queue.
-    """
     transactions: int = 0
     """How many have committed or may commit. Unless this is 0, the exit of the job's `with` block
     does not delete the job.
     """
     is_committed: bool = False
     failure: BaseException | None = None
-    """The error of the latest transaction, if the job must run again even though the application
-    catches that error. The exit of the job's `with` block then returns the job to the queue.
+    """The error of the latest transaction. The exit of the job's `with` block then returns the job
+    to the queue, even if the application has caught that error.
     """
 
 

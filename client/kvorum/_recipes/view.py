@@ -26,8 +26,6 @@ from kvorum._errors import (
     InvalidRequest,
     KvorumError,
     Locked,
-    PermissionDenied,
-    Unauthenticated,
     Unavailable,
 )
 from kvorum._io.caller import Caller
@@ -50,8 +48,9 @@ class View(Mapping[bytes, Item]):
     the items. Leaving it stops the updates and keeps the items. A change is visible as soon as the
     client receives it. The items of a very large txn may appear one by one.
 
-    If the user loses read permission or is deleted, the updates stop permanently. Every access to
-    the items then raises `PermissionDenied` or `Unauthenticated` until the block ends. In a
+    An outage only delays the updates. Other errors stop them permanently: for example
+    `PermissionDenied` if the user loses read permission, or `WrongCluster` after a restore. Every
+    access to the items then raises that error until the block ends. In a
     forked child, a view of `Client` is reloaded on its first access, and a view of `AsyncClient`
     raises `ClientClosed`.
     """
@@ -127,6 +126,13 @@ class View(Mapping[bytes, Item]):
         except KvorumError as error:
             self._error = error
             self._notify()
+        except asyncio.CancelledError:
+            if not self._is_closed:
+                self._error = ClientClosed(
+                    "the view (a local cache of keys) is not updated, because its event loop has "
+                    "ended; create a new view in the current loop"
+                )
+            raise
 
     async def _reload(self) -> None:
         while True:
@@ -148,11 +154,11 @@ class View(Mapping[bytes, Item]):
     # --- Reading ---
 
     def _readable_items(self) -> dict[bytes, Item]:
-        """Return the items. An open view raises after a fork, or if its user has lost access."""
+        """Return the items. An open view raises after a fork, or if its updates have stopped."""
         if not self._is_closed:
             self._caller.connections.check_process()
-            if isinstance(error := self._error, PermissionDenied | Unauthenticated):
-                raise error.with_traceback(None)  # the traceback would grow with every access
+            if self._error is not None:
+                raise self._error.with_traceback(None)  # the traceback would grow with every access
         return self._items
 
     def __getitem__(self, key: Bytes) -> Item:

@@ -369,8 +369,8 @@ def test_greenlets_share_a_client_and_own_their_locks(
 
     def borrow():
         assert raises(kvorum.LockLost, lambda: lock.fence) and not lock.try_acquire()
-        with warnings.catch_warnings(record=True) as caught:
-            kv.get_many(["a", "b"])
+        with kv.lock("nested"), warnings.catch_warnings(record=True) as caught:
+            kv.lock("nested").acquire(timeout=0.001)
         assert caught[0].filename == "<string>"
 
     with lock:

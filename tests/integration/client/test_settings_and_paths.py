@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from kvorum import AsyncClient, InvalidRequest
+from kvorum import AsyncClient, Client, InvalidRequest
 from kvorum.testing import Cluster
 from kvorum_cli.main import run
 from kvorum_proto.text.stray_characters import variable_warnings
@@ -17,28 +17,32 @@ def node():
         yield cluster
 
 
-@pytest.mark.parametrize("name", ["shop\r", "shop\n", "shop ", "\ufeffshop"])
-def test_namespace_with_stray_character_warns_and_keeps_its_data(node, name, monkeypatch, capsys):
-    character = repr(name.replace("shop", ""))
+@pytest.mark.parametrize("name", ["shop\r", "shop\n", "shop ", "\ufeffshop", '"shop"', "'shop'"])
+def test_namespace_with_stray_characters_is_accepted_only_as_bytes(node, name, monkeypatch, capsys):
     with node.client(namespace=name.encode()) as kv:
         kv.put("key", "kept")
-    with pytest.warns(UserWarning, match="namespace") as caught, node.client(namespace=name) as kv:
-        assert kv.get("key").text == "kept"
-    assert character in str(caught[0].message)
+    with pytest.raises(InvalidRequest, match="as bytes") as raised:
+        node.client(namespace=name)
+    assert repr(name) in str(raised.value)
     monkeypatch.setenv("KVORUM_NAMESPACE", name)
-    assert run(["--endpoints", node.endpoints, "get", "key"]) == 0
-    output, note = capsys.readouterr()
-    assert (output.strip(), character in note, note.count("\n")) == ("kept", True, 1)
+    assert run(["--endpoints", node.endpoints, "put", "key", "new"]) != 0
+    assert repr(name) in capsys.readouterr().err
+    assert run(["--endpoints", node.endpoints, "--namespace", "", "get", f"{name}/key"]) == 0
+    assert capsys.readouterr().out == "kept\n"
 
 
-@pytest.mark.parametrize("name", ['"shop"', "'shop'", '""'])
-def test_quoted_namespace_warns_and_keeps_its_data(node, name, monkeypatch, capsys):
-    with pytest.warns(UserWarning, match="enclosed in quotes"), node.client(namespace=name) as kv:
-        kv.put("key", "kept")
-    monkeypatch.setenv("KVORUM_NAMESPACE", name)
-    assert run(["--endpoints", node.endpoints, "get", "key"]) == 0
-    output, note = capsys.readouterr()
-    assert (output, "enclosed in quotes" in note) == ("kept\n", True)
+def test_namespace_variable_requires_the_argument(node, monkeypatch):
+    monkeypatch.setenv("KVORUM_NAMESPACE", "team")
+    for kind in (Client, AsyncClient):
+        with pytest.raises(InvalidRequest, match=r"KVORUM_NAMESPACE is 'team'.*namespace=False"):
+            kind(node.endpoints)
+    with Client(node.endpoints, namespace="team") as team:
+        team.put("key", "inside")
+    with Client(node.endpoints, namespace=False) as kv:
+        assert kv.get("team/key").text == "inside"
+    monkeypatch.setenv("KVORUM_NAMESPACE", "")
+    with Client(node.endpoints) as kv:
+        assert kv.get("team/key").text == "inside"
 
 
 def test_quoted_variables_warn_without_showing_their_values(node, monkeypatch):

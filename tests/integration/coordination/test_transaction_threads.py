@@ -74,6 +74,7 @@ def test_close_during_the_wait_for_revoked_keys_raises_no_error(cluster):
     async def revoke():
         caller, transaction = kv._original._caller, kv._original.transaction()
         loop = asyncio.get_running_loop()
+        await transaction.__aenter__()
         await transaction.get("leased")
         parts = transaction._parts.by_group(await caller.table("transaction", None))
         (group,) = parts

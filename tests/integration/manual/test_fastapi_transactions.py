@@ -1,4 +1,4 @@
-"""Run the guide's FastAPI routes with concurrent requests that conflict."""
+"""Run the guide's FastAPI route with concurrent requests that conflict."""
 
 import asyncio
 import re
@@ -16,10 +16,10 @@ GUIDE = Path(__file__).parents[3] / "docs/guide/transactions.md"
 REQUESTS = 20
 
 
-async def deposit_concurrently(cluster: Cluster, keyword: str) -> tuple[Counter[int], int]:
-    """Run the example that contains `keyword`, and return the status codes and the balance."""
+async def deposit_concurrently(cluster: Cluster) -> tuple[Counter[int], int]:
+    """Run the guide's example, and return the status codes and the balance."""
     blocks = re.findall(r"```python\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
-    (code,) = [block for block in blocks if "FastAPI()" in block and keyword in block]
+    (code,) = [block for block in blocks if "FastAPI()" in block]
     async with AsyncClient(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         await kv.put("balance", "0")
         names: dict[str, Any] = {"kv": kv}
@@ -34,11 +34,6 @@ async def deposit_concurrently(cluster: Cluster, keyword: str) -> tuple[Counter[
 
 
 async def test_route_with_run_transaction_stores_every_deposit(cluster: Cluster) -> None:
-    statuses, balance = await deposit_concurrently(cluster, "run_transaction(")
+    statuses, balance = await deposit_concurrently(cluster)
     assert statuses == {200: REQUESTS}
     assert balance == REQUESTS
-
-
-async def test_dependency_with_conflicts_confirms_only_stored_deposits(cluster: Cluster) -> None:
-    statuses, balance = await deposit_concurrently(cluster, "Depends(")
-    assert statuses == {200: balance, 500: REQUESTS - balance}

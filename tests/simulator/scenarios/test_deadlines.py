@@ -194,7 +194,7 @@ CALLS = {
     "grant_lease": lambda kv: kv.grant_lease(9, timeout=TIMEOUT),
     "members": lambda kv: kv.members(timeout=TIMEOUT),
     "holder": lambda kv: kv.lock("k").holder(timeout=TIMEOUT),
-    "transaction get": lambda kv: kv.transaction(timeout=TIMEOUT).get("k"),
+    "transaction get": lambda kv: kv.run_transaction(lambda t: t.get("k"), timeout=TIMEOUT),
 }
 
 

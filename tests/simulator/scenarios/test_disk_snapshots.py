@@ -125,3 +125,18 @@ def test_outages_without_a_rollback_keep_the_session_and_the_watch():
             assert cluster.nodes[0].manager.replicas[1].machine.status().sessions == 1
 
     run(program)
+
+
+def test_view_raises_after_a_rollback_instead_of_serving_old_values():
+    async def program(process, cluster):
+        async with process.client() as kv, kv.view(prefix="flags/") as flags:
+            snapshot = snapshot_of(cluster)
+            for _ in range(5):
+                await kv.put("flags/sales", "lost")
+            await flags.wait_for()
+            await restart(cluster, snapshot)
+            await asyncio.sleep(30)
+            with pytest.raises(WrongCluster, match="went back"):
+                flags.get("flags/sales")
+
+    run(program)

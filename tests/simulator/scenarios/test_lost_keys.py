@@ -17,7 +17,11 @@ JOB_KEYS = {
     "failed": ["payload", "failed", "deliveries"],
 }
 LOSSES = [(state, kind) for state, kinds in JOB_KEYS.items() for kind in kinds]
-OPTIONS = {"waiting": {}, "delayed": {"retry_delay": 5}, "failed": {"deliveries_max": 1}}
+OPTIONS = {
+    "waiting": {"retry_delay": 0},
+    "delayed": {"retry_delay": 5},
+    "failed": {"deliveries_max": 1},
+}
 
 
 async def keys_under(kv, prefix):
@@ -93,7 +97,9 @@ def test_concurrent_consumers_fail_exactly_the_jobs_without_payloads(level):
         ids = await queue.put_many(map(str, range(6)))
         for job_id in ids[1:4]:
             await lose(kv, queue, "payload", job_id)
-        values = await asyncio.gather(*(consume(kv.queue("q"), timeout=5) for _ in range(3)))
+        values = await asyncio.gather(
+            *(consume(kv.queue("q", retry_delay=0), timeout=5) for _ in range(3))
+        )
         assert sorted(values) == [b"0", b"4", b"5"]
         failed = [(job.id, job.deliveries) async for job in queue.jobs("failed")]
         assert failed == [(job_id, 0) for job_id in ids[1:4]]

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum import JSON, InvalidRequest, LeaseLost, LeaseNotFound, OutOfBounds
+from kvorum import JSON, InvalidRequest, LeaseLost, LeaseNotFound
 from kvorum._kv.new_jobs import AnyQueue
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
@@ -45,12 +45,10 @@ def test_keys_expire_as_requested(protocol):
             assert await kv.count() == len(KEYS) + 5
         assert await kv.count() == 5
         await asyncio.sleep(11)
-        t = kv.typed(JSON).transaction(protocol=protocol)
-        for key in KEYS:
-            t.put(key, 1, lease=9 if key == "c" else None)
-        with pytest.raises(LeaseNotFound):
-            async with t:
-                pass
+        with pytest.raises(LeaseNotFound):  # noqa: PT012
+            async with kv.typed(JSON).transaction(protocol=protocol) as t:
+                for key in KEYS:
+                    t.put(key, 1, lease=9 if key == "c" else None)
         assert await contents(kv, "") == {b"absent": b"1", b"old": b"1"}
 
     run_client(program, namespace="team")
@@ -160,7 +158,7 @@ def test_finished_job_cannot_be_lost_or_held():
     run_client(program)
 
 
-def test_block_finishes_its_job_only_if_the_transaction_is_known_to_have_failed():
+def test_transaction_that_outlasts_the_block_of_its_job_does_not_delete_the_job():
     async def program(kv):
         queue = kv.queue("q")
         await queue.put("1")
@@ -168,12 +166,7 @@ def test_block_finishes_its_job_only_if_the_transaction_is_known_to_have_failed(
             async with kv.transaction() as t, queue.take() as job:
                 t.finish(job)
         async with queue.take(timeout=1) as job:
-            t = kv.transaction()
-            t.finish(job)
-            with pytest.raises(OutOfBounds):
-                async with t:
-                    t.increment("a", maximum=0)
-        assert await queue.size() == 0
+            assert job.value == b"1"
 
     run_client(program)
 
@@ -197,8 +190,9 @@ def test_queue_of_another_client_is_rejected():
     async def program(process):
         async with process.client() as kv, process.client() as other:
             queue: AnyQueue = other.queue("q")
-            with pytest.raises(InvalidRequest, match="belongs to another client"):
-                kv.transaction().enqueue(queue, "1")
+            async with kv.transaction() as t:
+                with pytest.raises(InvalidRequest, match="belongs to another client"):
+                    t.enqueue(queue, "1")
 
     run_processes(program)
 

@@ -48,7 +48,7 @@ def test_transfer_in_one_partition_costs_one_entry():
 @pytest.mark.parametrize("level", [6, 7])
 def test_free_job_is_taken_and_finished_with_two_entries(level):
     async def program(kv, entries):
-        queue, costs = kv.queue("q"), []
+        queue, costs = kv.queue("q", retry_delay=0), []
         with pytest.raises(DeadlineExceeded):
             await consume(queue, timeout=0)
         await queue.put_many(list("0123"))
@@ -67,7 +67,7 @@ def test_free_job_is_taken_and_finished_with_two_entries(level):
 )
 def test_concurrent_consumers_get_jobs_in_order_and_only_the_excess_registers(config, direct):
     async def program(kv, _):
-        queue, count = kv.queue("q"), CANDIDATES + 3
+        queue, count = kv.queue("q", retry_delay=0), CANDIDATES + 3
         *_, before = await queue.put_many(map(str, range(count)))
         taken = await asyncio.gather(*(consume(queue, timeout=0) for _ in range(count)))
         assert taken == list(range(count))

@@ -36,7 +36,7 @@ class Working:
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Add some jobs, or process one."""
-        queue = kv.queue(NAME, ttl=TTL)
+        queue = kv.queue(NAME, ttl=TTL, retry_delay=0)
         if len(self._put) - len(self._done) <= self._generator.randrange(4):
             first = len(self._maybe_put)
             jobs = [b"%d" % number for number in range(first, first + 3)]
@@ -83,7 +83,7 @@ class Working:
 
     async def check(self, kv: AsyncClient) -> None:
         """Check that the remaining jobs are in order and that no job was lost."""
-        queue = kv.queue(NAME, ttl=TTL)
+        queue = kv.queue(NAME, ttl=TTL, retry_delay=0)
         left: dict[int, bytes] = {}
         while await queue.size():
             async with queue.take(timeout=10.0) as job:

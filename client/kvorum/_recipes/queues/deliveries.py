@@ -32,8 +32,6 @@ PAUSE_MS_MAX = 600_000
 """The pause between deliveries doubles up to this value, unless `retry_delay` is longer."""
 JITTER_SHARE = 0.25
 """The largest random addition to a pause, as a fraction of that pause."""
-WARNING_DELIVERIES = 5
-"""The delivery at which a queue without retry options logs a warning."""
 UNFINISHED = "the job has used its deliveries; its last consumer may have crashed"
 UNCOUNTED_MAX = 3
 """The number of interruptions of a job that do not count as failures. Without a limit, a job that
@@ -100,18 +98,10 @@ class Deliveries:
                     break
                 await self._give_up(taken)
         if policy.is_set:
-            taken.completion.needs_commit = True
             kept_lease = taken.contender.kept_lease
             # Closing the client during the delivery is an interruption, not a failure of the job.
             kept_lease.before_close = partial(
                 self._uncount, taken.job, kept_lease.lease, taken.deliveries
-            )
-        elif taken.deliveries == WARNING_DELIVERIES:
-            caller.environment.log.warning(
-                "job %d of the queue %s keeps failing and delays the jobs behind it; pass "
-                "retry_delay and deliveries_max to kv.queue()",
-                int(taken.job, 16),
-                self.name,
             )
         return taken
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncClient, Client, LockLost, Participant
+from kvorum import AsyncClient, Client, ClientClosed, LockLost, Participant
 from kvorum._recipes.locks.election import Election
 from kvorum._recipes.party import Party
 from tests.kit.cluster import (
@@ -213,7 +213,9 @@ def test_party_and_view_can_be_left_in_a_later_event_loop(cluster: Cluster) -> N
     party = kv.party("two loops")
     stack = AsyncExitStack()
     asyncio.run(stack.enter_async_context(party.join()))
-    asyncio.run(stack.enter_async_context(kv.view(prefix="two loops/")))
+    view = asyncio.run(stack.enter_async_context(kv.view(prefix="two loops/")))
+    with pytest.raises(ClientClosed, match="event loop has ended"):
+        len(view)
     asyncio.run(stack.aclose())
     assert asyncio.run(party.members()) == ()
     asyncio.run(kv.close())

@@ -50,7 +50,7 @@ async def test_jobs_are_delivered_in_fifo_order(kv: AsyncClient) -> None:
 
 
 async def test_failed_job_is_redelivered_in_its_original_position(kv: AsyncClient) -> None:
-    queue = kv.queue("failing")
+    queue = kv.queue("failing", retry_delay=0)
     await queue.put_many(["poison", "honey"])
 
     async def work() -> str:

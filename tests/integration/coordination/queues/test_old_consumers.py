@@ -41,7 +41,7 @@ async def consume(kv, stop):
 
 async def test_every_job_is_done_once_or_failed(cluster, kv):
     modules = await asyncio.to_thread(installed, RELEASES[5])
-    queue, stop = kv.queue("shared"), asyncio.Event()
+    queue, stop = kv.queue("shared", retry_delay=0), asyncio.Event()
     values = {}
 
     async def add_jobs():

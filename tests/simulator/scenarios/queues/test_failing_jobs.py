@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 from contextlib import suppress
-from dataclasses import replace
 
 import pytest
 
@@ -11,7 +10,7 @@ from kvorum import (
     InvalidRequest,
     LeaseLost,
 )
-from kvorum._recipes.queues.deliveries import JITTER_SHARE, WARNING_DELIVERIES
+from kvorum._recipes.queues.deliveries import JITTER_SHARE
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 from tests.simulator.scenarios.queues.steps import SLACK, consume, fail, hang, now, states
 
@@ -96,7 +95,9 @@ def test_time_limit_around_the_block_does_not_retry_a_job_forever():
                     # Each run has a new client, as with `timeout 1 kvorum queue pop`.
                     async with process.client() as kv:
                         with suppress(TimeoutError):
-                            await asyncio.wait_for(hang(kv.queue("q", deliveries_max=2)), 1)
+                            await asyncio.wait_for(
+                                hang(kv.queue("q", retry_delay=0, deliveries_max=2)), 1
+                            )
                     assert await states(operator.queue("q")) == [(b"job", *state)]
                 assert await operator.queue("q").retry() == 1
 
@@ -125,22 +126,14 @@ def test_cancelled_claim_does_not_count_a_delivery(is_registered):
     run_client(program, partitions=1)
 
 
-def test_job_that_keeps_failing_without_options_logs_one_warning():
-    class Log(list):
-        def warning(self, message, *arguments):
-            self.append(message % arguments)
-
-        debug = info = lambda *_: None
-
+def test_failing_job_is_delayed_by_default_so_that_later_jobs_proceed():
     async def program(kv):
-        log = Log()
-        kv._caller.environment = replace(kv._caller.environment, log=log)
-        await kv.queue("q").put("job")
-        for _ in range(3 * WARNING_DELIVERIES):
-            await fail(kv.queue("q"))
-        (line,) = log
-        assert "'q'" in line
-        assert "retry_delay and deliveries_max" in line
+        queue = kv.queue("q")
+        await queue.put_many(["bad", "good"])
+        await fail(queue)
+        assert await consume(queue, timeout=0) == b"good"
+        assert await states(queue) == [(b"bad", "delayed", 1)]
+        assert await consume(queue, timeout=1.5) == b"bad"
 
     run_client(program)
 

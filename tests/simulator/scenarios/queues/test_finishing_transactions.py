@@ -33,7 +33,7 @@ def test_attempt_that_finds_its_work_done_finishes_the_job_of_a_failed_attempt()
     run_client(program, partitions=1)
 
 
-@pytest.mark.parametrize("options", [{}, {"retry_delay": 1}])
+@pytest.mark.parametrize("options", [{}, {"retry_delay": 0}])
 def test_caught_conflict_of_the_finishing_transaction_returns_the_job(options):
     async def program(kv):
         queue = kv.queue("q", **options)
@@ -44,13 +44,13 @@ def test_caught_conflict_of_the_finishing_transaction_returns_the_job(options):
                     t.finish(job)
                     await t.get("balance")
                     await kv.put("balance", "changed")
-        assert await states(queue) == [(b"job", "delayed" if options else "waiting", 1)]
+        assert await states(queue) == [(b"job", "waiting" if options else "delayed", 1)]
 
     run_client(program)
 
 
 @pytest.mark.parametrize("error", [ConnectionError, InvalidRequest, OutOfBounds])
-def test_caught_error_deletes_the_job_only_without_options_and_with_valid_reads(error):
+def test_caught_error_returns_the_job(error):
     async def jobs_left(kv, queue, *, is_stale=False, is_finished_again=False):
         await queue.put("job")
         async with queue.take() as job:
@@ -69,9 +69,9 @@ def test_caught_error_deletes_the_job_only_without_options_and_with_valid_reads(
         return [job.state async for job in queue.jobs()]
 
     async def program(kv):
-        assert await jobs_left(kv, kv.queue("a")) == []
-        assert await jobs_left(kv, kv.queue("b"), is_stale=True) == ["waiting"]
-        assert await jobs_left(kv, kv.queue("c", retry_delay=1)) == ["delayed"]
+        assert await jobs_left(kv, kv.queue("a")) == ["delayed"]
+        assert await jobs_left(kv, kv.queue("b"), is_stale=True) == ["delayed"]
+        assert await jobs_left(kv, kv.queue("c", retry_delay=0)) == ["waiting"]
         assert await jobs_left(kv, kv.queue("d", deliveries_max=1)) == ["failed"]
         assert await jobs_left(kv, kv.queue("e", deliveries_max=1), is_finished_again=True) == []
 
@@ -111,14 +111,14 @@ def test_caught_time_limit_inside_the_finishing_transaction_returns_the_job():
                 async with kv.transaction() as t, asyncio.timeout(0):
                     t.finish(job)
                     await t.get("balance")
-        assert await states(queue) == [(b"job", "waiting", 1)]
+        assert await states(queue) == [(b"job", "delayed", 1)]
 
     run_client(program, partitions=1)
 
 
-def test_caught_size_limit_deletes_the_job_but_a_capacity_limit_returns_it():
+def test_caught_size_or_capacity_limit_returns_the_job():
     async def jobs_left(kv, key, value, **options):
-        queue = kv.queue("q")
+        queue = kv.queue(key[:5])
         await queue.put("job")
         async with queue.take() as job:
             with suppress(LimitExceeded):
@@ -129,8 +129,8 @@ def test_caught_size_limit_deletes_the_job_but_a_capacity_limit_returns_it():
 
     async def program(process):
         async with process.client() as kv, kv.lease(ttl=60) as lease:
-            assert await jobs_left(kv, "k" * 100_000, "") == 0  # rejected by the node
-            assert await jobs_left(kv, "key", "v" * 3_000_000) == 0  # rejected by the client
+            assert await jobs_left(kv, "k" * 100_000, "") == 1  # rejected by the node
+            assert await jobs_left(kv, "key", "v" * 3_000_000) == 1  # rejected by the client
             await kv.put("first", "", lease=lease)
             await kv.put("second", "", lease=lease)
             assert await jobs_left(kv, "third", "", lease=lease) == 1
@@ -138,7 +138,7 @@ def test_caught_size_limit_deletes_the_job_but_a_capacity_limit_returns_it():
     run_processes(program, config=replace(QUIET_CONFIG, lease_keys_max=2))
 
 
-def test_caught_error_deletes_the_job_if_its_reads_are_too_large_to_validate():
+def test_caught_error_returns_the_job_if_its_reads_are_too_large_to_validate():
     async def program(kv):
         queue = kv.queue("q")
         await queue.put("job")
@@ -147,7 +147,7 @@ def test_caught_error_deletes_the_job_if_its_reads_are_too_large_to_validate():
                 async with kv.transaction() as t:
                     t.finish(job)
                     await t.get_many([f"{number:1000}" for number in range(2500)])
-        assert await states(queue) == []
+        assert await states(queue) == [(b"job", "delayed", 1)]
 
     run_client(program, partitions=1)
 
@@ -197,7 +197,7 @@ def test_caught_conflict_of_a_read_in_a_task_group_returns_the_job():
                     reads.create_task(t.get("b"))
             except* Conflict:
                 pass
-        assert await states(queue) == [(b"job", "waiting", 1)]
+        assert await states(queue) == [(b"job", "delayed", 1)]
 
     run_client(program, partitions=1)
 
@@ -213,7 +213,7 @@ def test_caught_loss_of_a_lock_returns_the_job_of_its_transaction():
                     t.finish(job)
                     await kv.break_lock("account", token)
         await lock.release()
-        assert await states(queue) == [(b"job", "waiting", 1)]
+        assert await states(queue) == [(b"job", "delayed", 1)]
 
     run_client(program)
 

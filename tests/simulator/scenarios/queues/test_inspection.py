@@ -55,7 +55,7 @@ def test_age_after_a_compaction_is_a_lower_bound():
 def test_age_below_the_level_of_the_timeline_is_unknown():
     async def program(kv):
         job_id = await kv.queue("q").put("job")
-        async with kv.queue("q").take():
+        async with kv.queue("q", retry_delay=0).take():
             assert (await kv.queue("q").job(job_id)).age is None
             assert [info.age for info in await kv.queues()] == [None]
 

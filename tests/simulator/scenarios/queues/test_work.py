@@ -12,7 +12,7 @@ from tests.simulator.scenarios.queues.steps import now, states
 
 def test_failing_function_fails_its_job_and_the_loop_continues(caplog):
     async def program(kv):
-        queue, stop = kv.queue("q", deliveries_max=3), asyncio.Event()
+        queue, stop = kv.queue("q", retry_delay=0, deliveries_max=3), asyncio.Event()
         started = []
 
         async def process(job):
