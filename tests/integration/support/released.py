@@ -35,6 +35,7 @@ RELEASES = (
     Release("0.5.0", "127bbef1a6e01d94dc719b9f2e1a6e9e9305f9e6", 7),
     Release("0.6.0", "9d536643c1bb825fbb058ca0c390e731baddb996", 8),
     Release("0.7.0", "5c8fa25126335b97237602bb3db6bdf37aa46304", 8),
+    Release("0.8.0", "84c441a51e466ad34d357f0d2f82b4928e9d571a", 8),
 )
 
 ROOT = Path(__file__).resolve().parents[3]

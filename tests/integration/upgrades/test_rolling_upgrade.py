@@ -342,6 +342,8 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
 @pytest.mark.parametrize(
     ("release", "consensus", "transport"),
     [
+        (RELEASES[7], "raft", "frames"),
+        (RELEASES[7], "paxos", "grpc"),
         (RELEASES[6], "raft", "frames"),
         (RELEASES[0], "raft", "frames"),
         (RELEASES[0], "paxos", "grpc"),
