@@ -9,7 +9,7 @@ import aiohttp
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.etcd.wait_queues import candidates_of
-from kvorum_server.http.requests import TOKEN_COOKIE
+from kvorum_server.http.requests import SESSION_COOKIE, TOKEN_COOKIE
 from tests.kit.certificates import Authority
 from tests.kit.cluster import eventually
 from tests.kit.etcd_server import running_etcd
@@ -137,7 +137,7 @@ async def test_credentials_that_browsers_add_are_ignored(tmp_path):
             token = (await (await http.post("/v3/auth/authenticate", json=login)).json())["token"]
             basic = base64.b64encode(f"root:{PASSWORD}".encode()).decode()
             for headers, status in (
-                ({"Cookie": f"{TOKEN_COOKIE}={token}"}, 400),
+                ({"Cookie": f"{TOKEN_COOKIE}={token[:-1]}; {SESSION_COOKIE}={token[-1]}"}, 400),
                 ({"Authorization": f"Basic {basic}"}, 400),
                 ({"Authorization": "é"}, 401),
                 ({"Authorization": token}, 200),

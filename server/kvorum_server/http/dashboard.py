@@ -1,7 +1,7 @@
 """The dashboard page and its JSON API, which every node serves.
 
 The page is served from ``pages/``, loads no external resources, and renders user data only as text.
-With auth enabled, the viewer logs in and a cookie stores the token.
+With auth enabled, the viewer logs in and cookies store the token.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ from kvorum_server.gateway.statuses import error_status
 from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
 from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
-from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
+from kvorum_server.http.requests import SESSION_COOKIE, SESSION_LENGTH, TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -144,19 +144,22 @@ class Dashboard:
         except LoginRejected as rejection:
             raise_http_error(401 if rejection.is_wrong else 503, str(rejection))
         response = web.json_response({"user": name}, headers=SECURITY_HEADERS)
-        response.set_cookie(
-            TOKEN_COOKIE,
-            token,
-            max_age=self._logins.token_seconds,
-            httponly=True,
-            samesite="Strict",
-            secure=caller.is_encrypted,
-        )
+        parts = {TOKEN_COOKIE: token[:-SESSION_LENGTH], SESSION_COOKIE: token[-SESSION_LENGTH:]}
+        for cookie, part in parts.items():
+            response.set_cookie(
+                cookie,
+                part,
+                max_age=self._logins.token_seconds,
+                httponly=cookie == TOKEN_COOKIE,
+                samesite="Strict",
+                secure=caller.is_encrypted,
+            )
         return response
 
     async def _logout(self, _: web.Request) -> web.Response:
         response = web.json_response({}, headers=SECURITY_HEADERS)
         response.del_cookie(TOKEN_COOKIE)
+        response.del_cookie(SESSION_COOKIE)
         return response
 
     # --- Data ---

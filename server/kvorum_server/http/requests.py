@@ -14,7 +14,20 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 CALLER = "kvorum caller"
 TOKEN_COOKIE = "kvorum-token"
-"""The cookie that browsers send instead of an ``Authorization`` header."""
+SESSION_COOKIE = "kvorum-session"
+"""Browsers send a token in these two cookies instead of an ``Authorization`` header.
+
+Scripts cannot read the first part, so they cannot steal the token. They can delete the second, so
+the dashboard can log out while its node is down.
+"""
+SESSION_LENGTH = 22
+"""The number of a token's characters in SESSION_COOKIE. They encode half of its signature."""
+
+
+def token_in_cookies(request: web.Request) -> str:
+    """Return the token in the login cookies, or "" unless both are present."""
+    parts = [request.cookies.get(name, "") for name in (TOKEN_COOKIE, SESSION_COOKIE)]
+    return "".join(parts) if all(parts) else ""
 
 
 def remember_caller(request: web.Request, caller: RemoteCaller) -> None:
@@ -24,14 +37,14 @@ def remember_caller(request: web.Request, caller: RemoteCaller) -> None:
 
 def caller_of(request: web.Request) -> RemoteCaller:
     """Return the caller that :func:`remember_caller` has stored. Otherwise use the bearer token
-    from the ``Authorization`` header or else from the login cookie.
+    from the ``Authorization`` header or else from the login cookies.
     """
     if CALLER in request:
         known: RemoteCaller = request[CALLER]
         return known
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() != "bearer":
-        token = request.cookies.get(TOKEN_COOKIE, "")
+        token = token_in_cookies(request)
     connection = connection_of(request)
     return RemoteCaller(request.remote or "") if connection is None else connection.calls(token)
 

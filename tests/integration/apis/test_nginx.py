@@ -97,4 +97,5 @@ async def test_dashboard_behind_nginx_logs_in_and_out(tmp_path: Path) -> None:
             await page.press("#password", "Enter")
             await expect(page.locator(".node")).to_have_count(1)
             await page.click("#logout")
+            await page.reload()
             await expect(page.locator("#login")).to_be_visible()

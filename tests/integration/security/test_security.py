@@ -182,7 +182,11 @@ def fetch(
     context = guarded.tls.client()
     try:
         with urllib.request.urlopen(request, context=context) as response:
-            return response.status, response.read().decode(), response.headers.get("Set-Cookie", "")
+            return (
+                response.status,
+                response.read().decode(),
+                "\n".join(response.headers.get_all("Set-Cookie", ())),
+            )
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode(), ""
 
@@ -214,7 +218,10 @@ def test_dashboard_login_sets_a_secure_same_origin_cookie(guarded: GuardedCluste
     status, _, cookie = log_in(PASSWORD, Origin=f"https://{address}")
     assert status == 200
     assert all(word in cookie for word in ("HttpOnly", "Secure", "SameSite=Strict"))
-    shown = cookie.partition(";")[0]
+    first, second = cookie.splitlines()
+    assert "HttpOnly" in first
+    assert fetch(guarded, "/api/cluster", Cookie=first.partition(";")[0])[0] == 401
+    shown = "; ".join(line.partition(";")[0] for line in (first, second))
     assert fetch(guarded, "/api/cluster", Cookie=shown)[0] == 200
     refused = fetch(guarded, "/api/cluster", Cookie=shown, Origin="https://evil.example")
     assert refused[0] == 403
@@ -262,7 +269,10 @@ def test_each_rest_path_requires_a_user_who_may_read(
 def test_rest_write_requires_permission_and_ignores_the_cookie(
     method: str, guarded: GuardedCluster, tokens: dict[str, str]
 ) -> None:
-    target, cookie = "/v1/kv/team/rest", f"kvorum-token={tokens['root']}"
+    target, cookie = (
+        "/v1/kv/team/rest",
+        f"kvorum-token={tokens['root'][:-22]}; kvorum-session={tokens['root'][-22:]}",
+    )
     assert rest_status(guarded, "PUT", target, Authorization=basic("team")) == 204
     assert rest_status(guarded, method, target, Cookie=cookie) == 401
     assert rest_status(guarded, method, target, Authorization=basic("team", "wrong")) == 401

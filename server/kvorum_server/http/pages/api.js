@@ -13,6 +13,7 @@ export async function request(path, query = {}, options = {}) {
   }
   const body = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }));
   if (response.ok) return body;
+  if (response.status === 401) window.dispatchEvent(new Event("unauthenticated"));
   throw Object.assign(new Error(body.error), { status: response.status });
 }
 

@@ -3,7 +3,6 @@
 import { request } from "./api.js";
 import { byId, element, table, update } from "./dom.js";
 import { duration, integer } from "./format.js";
-import { showLogin } from "./login.js";
 import { showNodes } from "./nodes.js";
 import { showPartitions } from "./partitions.js";
 import { poll } from "./poller.js";
@@ -37,8 +36,6 @@ const undoReach = ({ undo_since: since }) => (since ? ` Undo reaches back to ${s
 
 function show(cluster) {
   [latest, updatedAt] = [cluster, Date.now()];
-  showLogin(false);
-  byId("logout").hidden = !cluster.user;
   byId("about").textContent = cluster.cluster
     ? `cluster ${cluster.cluster.slice(0, 8)} · ${cluster.protocol} · feature level ${cluster.level}`
     : "not in a cluster yet";
@@ -53,10 +50,10 @@ function show(cluster) {
 }
 
 function fail(error) {
-  if (error.status === 401) return showLogin(true);
   if (error.status === 403) {
-    showLogin(false);
-    byId("logout").hidden = false;
+    latest = { nodes: [] };
+    showNodes([]);
+    for (const id of ["about", "age", "tolerance", "archive", "partitions", "transactions"]) update(byId(id));
     byId("cluster").className = "denied";
     return showProblems([{ severity: "note", text: `The cluster's status is hidden: ${error.message}.`, remedy: "" }]);
   }

@@ -16,7 +16,6 @@ const VIEWS = {
 };
 
 let stopView;
-let stopCluster;
 
 function navigate() {
   const [view, parameters] = currentView();
@@ -28,12 +27,11 @@ function navigate() {
   stopView = VIEWS[view]?.(parameters, view);
 }
 
-function start() {
-  stopCluster?.();
-  stopCluster = pollCluster();
-  navigate();
-}
-
+const stopCluster = pollCluster();
 window.addEventListener("hashchange", navigate);
-handleLogins(start);
-start();
+navigate();
+handleLogins(() => {
+  window.removeEventListener("hashchange", navigate);
+  stopCluster();
+  stopView?.();
+});

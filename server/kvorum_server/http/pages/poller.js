@@ -12,7 +12,7 @@ export function poll({ load, show, fail, interval = INTERVAL_MS }) {
     let delay = interval;
     if (!document.hidden) {
       await load().then((result) => isStopped || show(result), (error) => {
-        if (error.status === 401 || error.status === 403) delay = REJECTED_INTERVAL_MS;
+        if (error.status === 403) delay = REJECTED_INTERVAL_MS;
         if (!isStopped) fail(error);
       });
     }

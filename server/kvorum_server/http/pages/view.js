@@ -12,19 +12,22 @@ export function openView({ fixed, load, render, deniedHint = "", interval }) {
   const status = element("p", { id: "status", role: "status" }, "Loading …");
   const results = element("div", { id: "results" });
   byId("view").replaceChildren(...fixed, status, results);
+  let hasShownData = false;
   return poll({
     load,
     interval,
     show(result) {
+      hasShownData = true;
       status.textContent = status.className = results.className = "";
       update(results, ...render(result));
     },
     fail(error) {
       const isDenied = error.status === 403;
+      // The viewer has lost a permission. Open the view again, because its other parts show data too.
+      if (isDenied && hasShownData) return window.dispatchEvent(new Event("hashchange"));
       status.textContent = `Cannot load this view: ${error.message}. ${isDenied ? deniedHint : ""}`;
       status.className = "failure";
       results.className = "stale";
-      if (isDenied) results.replaceChildren();
     },
   });
 }

@@ -16,7 +16,7 @@ from kvorum_server.gateway.open_streams import Interrupted
 from kvorum_server.gateway.sdk import from_wire
 from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
-from kvorum_server.http.requests import TOKEN_COOKIE, connection_of, password_in
+from kvorum_server.http.requests import connection_of, password_in, token_in_cookies
 from kvorum_server.http.rest.call import RestCall
 from kvorum_server.http.rest.errors import HEADERS, RestError, rest_error
 from kvorum_server.http.rest.events import format_event
@@ -135,7 +135,7 @@ class RestApi:
         # An EventSource cannot set headers, so the login cookie is accepted too. Browsers add
         # cookies automatically, so the cookie authorizes only reads.
         if "Authorization" not in headers and request.method in ("GET", "HEAD"):
-            token = request.cookies.get(TOKEN_COOKIE, "")
+            token = token_in_cookies(request)
         caller = connection.calls(token)
         if credentials := password_in(request):
             try:

@@ -18,7 +18,7 @@ from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsFiles
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken, TlsNotSupported
-from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
+from kvorum_server.http.requests import SESSION_COOKIE, TOKEN_COOKIE, caller_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.node_tls import DIALS
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -136,7 +136,10 @@ async def test_http_pages_require_tls_and_certificate(authority: Authority) -> N
         status, text = await ask(address, "/metrics", anonymous.client())
         assert status == 401
         assert "requires a client certificate" in text
-        bearer, cookie = "Authorization: Bearer abc", f"Cookie: {TOKEN_COOKIE}=def"
+        bearer, cookie = (
+            "Authorization: Bearer abc",
+            f"Cookie: {TOKEN_COOKIE}=de; {SESSION_COOKIE}=f",
+        )
         assert await ask(address, "/caller", ann.client(), bearer) == (200, "ann abc True")
         assert await ask(address, "/caller", ann.client(), cookie) == (200, "ann def True")
 

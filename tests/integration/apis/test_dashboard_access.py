@@ -1,0 +1,92 @@
+"""The dashboard shows no data after a logout, or after its access has been revoked."""
+
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from playwright.async_api import Page, expect
+
+from tests.integration.support.browser import chromium
+from tests.integration.support.certificates import serial_of
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
+from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
+
+pytestmark = pytest.mark.timeout(180)
+
+SECRET = "a secret value"
+
+
+@contextlib.asynccontextmanager
+async def two_tabs(
+    directory: Path, *, has_certificate: bool = False
+) -> AsyncIterator[tuple[GuardedCluster, list[Page]]]:
+    """Yield a cluster, and two tabs that show the value and history of a key to ``team``."""
+    expect.set_options(timeout=1000 * WAIT_TIMEOUT_SECONDS)
+    async with chromium() as browser, guarded_cluster(directory, 1) as cluster:
+        async with cluster.client() as root:
+            await root.put("team/a", SECRET)
+        site = f"https://{cluster.nodes[0].address}"
+        files = cluster.authority.user("team")
+        certificate = {"origin": site, "certPath": files.certificate, "keyPath": files.key}
+        context = await browser.new_context(
+            ignore_https_errors=True, client_certificates=[certificate] * has_certificate
+        )
+        errors: list[str] = []
+        context.on("weberror", lambda error: errors.append(str(error.error)))
+        tabs = [await context.new_page(), await context.new_page()]
+        for tab in tabs:
+            await tab.goto(f"{site}/#/key?key=team/a")
+        if not has_certificate:
+            await tabs[0].fill("#user", "team")
+            await tabs[0].fill("#password", PASSWORD)
+            await tabs[0].press("#password", "Enter")
+        for tab in tabs:
+            await expect(tab.locator("#value")).to_have_text(SECRET)
+            await tab.get_by_role("button", name="Show history").click()
+            await expect(tab.locator("#history")).to_contain_text(SECRET)
+        yield cluster, tabs
+        assert errors == []
+
+
+async def expect_login_form(tabs: list[Page]) -> None:
+    for tab in tabs:
+        await expect(tab.locator("#login")).to_be_visible()
+        await expect(tab.locator("#logout")).to_be_hidden()
+        assert SECRET not in await tab.content()
+
+
+async def test_logout_with_a_dead_node_ends_access_in_all_tabs(tmp_path: Path) -> None:
+    async with two_tabs(tmp_path) as (cluster, tabs):
+        cluster.nodes[0].kill()
+        await tabs[0].click("#logout")
+        await expect_login_form(tabs)
+        cluster.start()
+        async with cluster.client() as root:
+            await root.get("ready")
+        await tabs[0].reload()
+        await expect_login_form(tabs)
+
+
+async def test_changed_password_ends_access_in_all_tabs(tmp_path: Path) -> None:
+    async with two_tabs(tmp_path) as (cluster, tabs), cluster.client() as root:
+        await root.set_password("team", "another")
+        await expect_login_form(tabs)
+
+
+async def test_revoked_permission_clears_the_value_and_history(tmp_path: Path) -> None:
+    async with two_tabs(tmp_path) as (cluster, tabs), cluster.client() as root:
+        await root.revoke("team", users=["team"])
+        for tab in tabs:
+            await expect(tab.locator("#status")).to_contain_text("none of your roles")
+            assert SECRET not in await tab.content()
+
+
+async def test_certificate_has_no_logout_and_its_revocation_ends_access(tmp_path: Path) -> None:
+    async with (
+        two_tabs(tmp_path, has_certificate=True) as (cluster, tabs),
+        cluster.client() as root,
+    ):
+        await expect(tabs[0].locator("#logout")).to_be_hidden()
+        await root.revoke_certificate(serial_of(tmp_path / "certificates/user-team.pem"))
+        await expect_login_form(tabs)
