@@ -22,7 +22,14 @@ from kvorum._errors import ClientClosed, InvalidRequest
 from kvorum._io import default_clients
 from kvorum._io.caller import Caller
 from kvorum._io.channel import Transport
-from kvorum._io.connector import CA_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE, Security, tls_of
+from kvorum._io.connector import (
+    CA_VARIABLE,
+    CERTIFICATE_VARIABLE,
+    KEY_VARIABLE,
+    Encryption,
+    Security,
+    tls_of,
+)
 from kvorum._io.environment import Environment
 from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import (
@@ -47,7 +54,6 @@ from kvorum._types import Bytes, Duration
 from kvorum._undo.history_methods import HistoryMethods
 from kvorum._undo.revert import RevertMethods
 from kvorum_proto.net.endpoints import Endpoint
-from kvorum_proto.net.tls import Tls
 from kvorum_proto.text.stray_characters import stray_character_warning, variable_warnings
 
 T = TypeVar("T")
@@ -68,7 +74,7 @@ SECURITY_VARIABLES = (
 class _ClusterAddress:
     endpoints: tuple[Endpoint, ...]
     cluster_id: bytes = b""
-    tls: Tls | None = None
+    tls: Encryption = None
 
 
 # None excludes a method from tracing. `Optimistic.update` records the span of `update`, and the
@@ -142,7 +148,8 @@ class AsyncClient(
             meant for networks that allow only HTTP/2. It requires `pip install 'kvorum[grpc]'`.
         tls: A `TLS` object, the path of the cluster's CA certificate, or True for the system's CAs.
             None reads `KVORUM_TLS_CA`, `KVORUM_TLS_CERTIFICATE` and `KVORUM_TLS_KEY` if they are
-            set; False ignores them.
+            set. False, or `KVORUM_TLS=off`, selects plaintext. Without any of these settings, a
+            password or token is sent only to loopback addresses.
         user: The user to log in as. Defaults to `KVORUM_USER`. Without a password, the client must
             present this user's certificate.
         password: The user's password. Defaults to `KVORUM_PASSWORD_FILE` or `KVORUM_PASSWORD`.

@@ -75,7 +75,7 @@ async def add_user(cluster: GuardedCluster) -> TlsFiles:
     """Create a user without a password for the API server, and return its certificate."""
     async with cluster.client() as kv:
         await kv.add_role("kubernetes")
-        await kv.grant("kubernetes", prefix="", read=True, write=True)
+        await kv.grant("kubernetes", everything=True, read=True, write=True)
         await kv.add_user(USER, roles=["kubernetes"])
     return cluster.authority.user(USER)
 

@@ -28,7 +28,8 @@ TLS_OPTIONS = {
     "tls_certificate": "Client certificate for the {}.",
     "tls_key": "Private key of that certificate.",
 }
-LOGIN_VARIABLES = (
+SECURITY_VARIABLES = (
+    *global_settings.TLS_VARIABLES.values(),
     global_settings.USER_VARIABLE,
     global_settings.PASSWORD_VARIABLE,
     global_settings.PASSWORD_FILE_VARIABLE,
@@ -95,7 +96,7 @@ def mirror(prefix: str | None, exclude: tuple[str, ...], **options: Any) -> None
     crash, run the same command again to resume.
 
     Exits with 3 if the destination has keys that the mirror did not write, and with 7 if another
-    mirror takes over. Of the global options, only --timeout and --output apply.
+    mirror takes over. Of the global options, only --timeout, --output and --no-tls apply.
     """
     _check_options(options)
     if prefix == "" and options["overwrite"]:
@@ -108,8 +109,10 @@ def mirror(prefix: str | None, exclude: tuple[str, ...], **options: Any) -> None
             "reserved for internal use; change --prefix or --exclude"
         )
     source, destination = (_side_of(name, options) for name in SIDES)
-    for name in LOGIN_VARIABLES:  # they would send the credentials of one cluster to both
+    for name in SECURITY_VARIABLES:  # they would send the credentials of one cluster to both
         os.environ.pop(name, None)
+    if settings().no_tls:
+        os.environ[global_settings.TLS_VARIABLE] = "off"
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # errors are reported by the CLI
     as_json = settings().json
 

@@ -73,6 +73,20 @@ async def test_cli_sends_a_token_only_with_no_tls(monkeypatch, capsys):
     assert SECRET.encode() in received
 
 
+async def test_mirror_sends_a_password_only_with_no_tls(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("KVORUM_TLS", "")  # restores the variable, which the command sets
+    file = tmp_path / "password"
+    file.write_text(SECRET)
+    async with recorder() as (port, received):
+        command = ["mirror", f"{REMOTE}:{port}", f"127.0.0.1:{port}", "--once", "--timeout", "1"]
+        command += ["--source-user", "ann", "--source-password-file", str(file)]
+        await asyncio.to_thread(run, command)
+        assert "give --source-tls-ca, or allow plaintext with --no-tls" in capsys.readouterr().err
+        assert SECRET.encode() not in received
+        await asyncio.to_thread(run, [*command, "--no-tls"])
+    assert SECRET.encode() in received
+
+
 async def test_secret_is_not_sent_to_a_member_that_the_client_learns(tmp_path: Path):
     cluster = Cluster(tmp_path, 1)
     try:
