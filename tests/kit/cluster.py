@@ -20,7 +20,6 @@ from typing import ClassVar, Self
 
 from kvorum import TLS, AsyncClient, Client, KvorumError, LeaseNotFound, NodeStatus, Transport
 from kvorum.testing import _ports
-from kvorum_proto.net.endpoints import is_loopback
 from tests.kit.fork_server import SERVER, Forked, ForkServer
 
 WAIT_TIMEOUT_SECONDS = 30.0
@@ -146,7 +145,7 @@ class NodeProcess:
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")
         }
-        if not is_loopback(self.address):  # the node runs in a private network namespace
+        if not self.address.startswith(("127.", "localhost:", "[::1]")):  # in a network namespace
             inherited["KVORUM_INSECURE"] = "true"
         return inherited | {"PYTHONPATH": python_path(self.modules)} | self.variables
 
