@@ -18,7 +18,7 @@ COPY requirements/dev.txt /versions.txt
 COPY --from=wheel /wheels /wheels
 RUN python -m venv --without-pip /opt/kvorum \
     && pip --python /opt/kvorum/bin/python install --no-cache-dir --constraint /versions.txt \
-        "$(echo /wheels/kvorum-*.whl)[server,s3]"
+        "$(echo /wheels/kvorum-*.whl)[server,s3,dotenv]"
 
 FROM python:${PYTHON}-slim
 RUN groupadd --system --gid 10001 kvorum \

@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from kvorum import AsyncClient, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query
@@ -123,5 +123,5 @@ class NodeClient(AsyncClient):
         await super().close()
 
     @staticmethod
-    def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:
+    def _caller_type(namespace: Bytes | Literal[False] | None) -> Callable[..., Caller]:
         return ForwardingCaller
