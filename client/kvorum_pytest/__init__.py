@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -114,10 +114,27 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     """Keep a test that uses a kvorum fixture, and its other fixtures, away from real clusters."""
     with ExitStack() as stack:
-        # Every other fixture depends on one of these two.
-        if {"kvorum_session_node", "kvorum_cluster"} & set(getattr(item, "fixturenames", ())):
+        if _uses_kvorum(getattr(item, "fixturenames", ())):
             _guard_real_clusters(stack)
         yield
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Guard the teardown of such a test's fixtures, which can run during a later test."""
+    if not _uses_kvorum(request.fixturenames):
+        yield
+        return
+    # Finalizers run in reverse order, so these two enclose those of the fixture.
+    stack = ExitStack()
+    request.addfinalizer(stack.close)
+    yield
+    request.addfinalizer(lambda: _guard_real_clusters(stack))
+
+
+def _uses_kvorum(fixtures: Iterable[str]) -> bool:
+    # Every other fixture depends on one of these two.
+    return not {"kvorum_session_node", "kvorum_cluster"}.isdisjoint(fixtures)
 
 
 def _guard_real_clusters(stack: ExitStack) -> None:

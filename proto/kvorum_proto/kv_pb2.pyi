@@ -141,18 +141,20 @@ class EncodedReplies(_message.Message):
     def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., results: _Optional[_Iterable[bytes]] = ..., term: _Optional[int] = ..., log_time: _Optional[int] = ..., revision: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class EncodedServerFrame(_message.Message):
-    __slots__ = ("hello", "replies", "table_version", "cluster_id", "member")
+    __slots__ = ("hello", "replies", "table_version", "cluster_id", "member", "clock")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
     TABLE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     hello: ServerHello
     replies: _containers.RepeatedCompositeFieldContainer[EncodedReplies]
     table_version: int
     cluster_id: bytes
     member: int
-    def __init__(self, hello: _Optional[_Union[ServerHello, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[EncodedReplies, _Mapping]]] = ..., table_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ...) -> None: ...
+    clock: float
+    def __init__(self, hello: _Optional[_Union[ServerHello, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[EncodedReplies, _Mapping]]] = ..., table_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., clock: _Optional[float] = ...) -> None: ...
 
 class Partition(_message.Message):
     __slots__ = ("group", "token_first", "token_last", "leader", "replicas")

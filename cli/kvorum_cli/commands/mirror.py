@@ -20,6 +20,7 @@ from kvorum_cli.mirror.side import Side, parse_endpoints
 from kvorum_cli.passwords import read_password
 from kvorum_cli.settings import Command, UserPath, settings
 from kvorum_cli.views.output import escape, json_field, write_json, write_line
+from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.net.tls import Tls, TlsError, TlsFiles
 
 SIDES = ("source", "destination")
@@ -29,6 +30,7 @@ TLS_OPTIONS = {
     "tls_key": "Private key of that certificate.",
 }
 SECURITY_VARIABLES = (
+    global_settings.TLS_VARIABLE,
     *global_settings.TLS_VARIABLES.values(),
     global_settings.USER_VARIABLE,
     global_settings.PASSWORD_VARIABLE,
@@ -96,7 +98,7 @@ def mirror(prefix: str | None, exclude: tuple[str, ...], **options: Any) -> None
     crash, run the same command again to resume.
 
     Exits with 3 if the destination has keys that the mirror did not write, and with 7 if another
-    mirror takes over. Of the global options, only --timeout, --output and --no-tls apply.
+    mirror takes over. Of the global options, only --timeout, --output and --plaintext apply.
     """
     _check_options(options)
     if prefix == "" and options["overwrite"]:
@@ -111,7 +113,7 @@ def mirror(prefix: str | None, exclude: tuple[str, ...], **options: Any) -> None
     source, destination = (_side_of(name, options) for name in SIDES)
     for name in SECURITY_VARIABLES:  # they would send the credentials of one cluster to both
         os.environ.pop(name, None)
-    if settings().no_tls:
+    if settings().plaintext:
         os.environ[global_settings.TLS_VARIABLE] = "off"
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # errors are reported by the CLI
     as_json = settings().json
@@ -169,6 +171,11 @@ def _side_of(name: str, options: Mapping[str, Any]) -> Side:
     file = options[f"{name}_password_file"]
     password = None
     if user:
+        if not (tls or settings().plaintext or all(map(is_loopback, endpoints))):
+            raise click.UsageError(
+                f"the password would be sent to the {name} without TLS; give --{name}-tls-ca, or "
+                "allow plaintext with --plaintext"
+            )
         prompt = f"Password of {user} in the {name}"
         path = None if file is None else str(file)
         password = read_password(path, f"--{name}-password-file", prompt)

@@ -61,7 +61,9 @@ DIFF_LINES_MAX = 2000
 @click.option("--before", type=Point(), metavar="REVISION|TIME", help="The first change to undo.")
 @click.option("--from-backup", metavar="FILE|ARCHIVE", help="Read the state from a backup.")
 @click.option(
-    "--with-ttl/--without-ttl", default=True, help="Revert or skip keys that had a TTL. [revert]"
+    "--with-ttl/--without-ttl",
+    default=None,
+    help="Revert or skip keys that had a TTL. [revert, except from a backup]",
 )
 @click.option("--skip-conflicts", is_flag=True, help="Omit the conflicts, and write the rest.")
 @click.option("--diff", is_flag=True, help="Show how the values will change.")
@@ -77,7 +79,7 @@ def revert(
     to: int | datetime | None,
     before: int | datetime | None,
     from_backup: str | None,
-    with_ttl: bool,
+    with_ttl: bool | None,
     skip_conflicts: bool,
     diff: bool,
     dry_run: bool,
@@ -229,7 +231,7 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
     if limit and plan.writes + plan.skipped > limit:
         write(f"and {plan.writes + plan.skipped - limit} more; --dry-run lists all")
     if plan.conflicts:
-        write(f"cannot restore {key_count(len(plan.conflicts))} recreated with another value")
+        write(f"cannot restore {key_count(len(plan.conflicts))} recreated differently")
     if plan.expiring:
         write(f"giving {key_count(plan.expiring)} the rest of the earlier TTL")
     if plan.skipped:

@@ -151,11 +151,6 @@ class KvorumStore:
                         "probably because its history was compacted; "
                         "the copy must start again"
                     ) from None
-                case kvorum.Unauthenticated() if "no TLS settings" in str(error):
-                    raise Rejected(
-                        f"the password was not sent, because the {side.name} has no TLS settings; "
-                        f"give --{side.name}-tls-ca, or allow plaintext with --no-tls"
-                    ) from None
                 # Without a cluster id, `connect` has not succeeded, so the address may be wrong.
                 case kvorum.Unavailable() | kvorum.DeadlineExceeded() if not self.cluster_id:
                     raise Interrupted(

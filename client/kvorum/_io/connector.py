@@ -152,8 +152,14 @@ def tls_of(choice: Security, environment: Mapping[str, str]) -> Encryption:
         case None:
             variables = (CA_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE)
             paths = [environment.get(variable, "") for variable in variables]
+            switch = environment.get(TLS_VARIABLE, "")
+            if switch not in ("", "off"):
+                raise InvalidRequest(
+                    f"{TLS_VARIABLE} is {switch!r}, but its only value is 'off'; to use TLS, unset "
+                    f"it and set {CA_VARIABLE}"
+                )
             if not any(paths):
-                return False if environment.get(TLS_VARIABLE) == "off" else None
+                return False if switch else None
             choice = TLS(*paths)
         case False:
             return False

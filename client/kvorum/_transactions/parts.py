@@ -170,7 +170,7 @@ class Parts:
         self.writes: dict[bytes, Write] = {}
         self.jobs: list[NewJob] = []
         self.expiring: set[bytes] = set()
-        """The keys that were read with a lease or TTL, and have not been deleted since."""
+        """The keys that were read and may have a lease or TTL, and have not been deleted since."""
         self._revisions: dict[int, int] = {}
         self._reads: dict[bytes, int] = {}
         """The `mod_revision` of each key that was read; 0 if the key was absent."""
@@ -213,6 +213,12 @@ class Parts:
         write = self.writes.get(key)
         return item if write is None else written_item(key, write, item)
 
+    def own_item(self, key: bytes, write: Put | Delete) -> Item | None:
+        """Return the item that a read of `key` gets after the buffered `write`."""
+        if isinstance(write, Put):
+            self.expiring.add(key)  # a later put then keeps whichever expiry `write` has
+        return written_item(key, write, None)
+
     def _note_expiry(self, item: Item | None) -> None:
         # After a put or delete, the application reads its own write instead of `item`.
         if item and item.lease and not isinstance(self.writes.get(item.key), (Put, Delete)):
@@ -239,7 +245,11 @@ class Parts:
             key, item = entry
             scanned.reached.append(key)
             self._note_expiry(item)
-            effective_item = written_item(key, own[key], item) if key in own else item
+            write = own.get(key)
+            if isinstance(write, Put):
+                effective_item = self.own_item(key, write)
+            else:
+                effective_item = item if write is None else written_item(key, write, item)
             assert effective_item is not None, "deleted keys are not shown"
             return effective_item
 

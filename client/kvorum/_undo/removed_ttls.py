@@ -102,11 +102,6 @@ class RemovedTtls:
             return 0
         return self._skip(old.key, UNKNOWN)
 
-    async def remaining_deadline(self, old: Item) -> int:
-        """Return the deadline of the removed TTL of `old`, or 0 if it has passed or is unknown."""
-        removal = await self._removal_of(old)
-        return removal.deadline if removal.lease == old.lease else 0
-
     async def has_expired(self, old: Item, new: Item) -> bool:
         """Return whether `old`, which the current `new` has replaced, would have expired."""
         if old.lease in (0, new.lease):

@@ -65,16 +65,24 @@ def _swap_connections(caller: Caller, spare: Caller) -> Caller:
     return spare
 
 
+_guards = 0
+"""The number of open `only_test_clusters` blocks. Fixtures can end them in any order."""
+
+
 @contextmanager
 def only_test_clusters() -> Iterator[None]:
     """Raise `ClusterError` in the block before a client without explicit endpoints sends a request
     to a cluster that is not a test cluster.
     """
-    earlier, Connections.check_use = Connections.check_use, _reject_other_cluster
+    global _guards
+    _guards += 1
+    Connections.check_use = _reject_other_cluster
     try:
         yield
     finally:
-        Connections.check_use = earlier
+        _guards -= 1
+        if not _guards:
+            Connections.check_use = None
 
 
 def _reject_other_cluster(connections: Connections) -> None:

@@ -65,7 +65,9 @@ async def test_transaction_keeps_the_ttl_only_of_a_key_that_it_has_read(kv):
         t.put("read", "2")
         t.put("unread", "2")
         t.put("permanent", "2", keep_ttl=False)
-    assert [await ttl_of(kv, key) for key in keys] == [3600, 3600, None, None]
+        t.put("own", "1", ttl=60)
+        t.put("own", (await t.get("own")).value + "2")
+    assert [await ttl_of(kv, key) for key in (*keys, "own")] == [3600, 3600, None, None, 60]
 
 
 async def test_increment_applies_its_ttl_only_to_a_new_key(kv):

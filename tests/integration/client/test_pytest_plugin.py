@@ -281,6 +281,30 @@ def test_closing_a_used_client(kvorum_node):
     kv.close()
 """
 
+LATE_TEARDOWN = """
+import kvorum, kvorum.testing, pytest
+
+kv = kvorum.Client(tls=False)
+
+@pytest.fixture(scope="module")
+def cleanup(kvorum_session_node):
+    yield
+    with pytest.raises(kvorum.testing.ClusterError):
+        kv.delete("cart/real")
+    kv.close()
+
+def test_with_the_fixture(cleanup):
+    pass
+
+def test_during_which_the_fixture_ends():
+    assert kv.get("cart/real")
+"""
+
+
+def test_teardown_during_a_later_test_raises_before_its_request(tmp_path, real):
+    check_all_pass(tmp_path, LATE_TEARDOWN)
+    assert real.get("cart/real")
+
 
 def test_earlier_client_without_redirect_raises_before_its_request(tmp_path, real):
     revision = real.current_revision()

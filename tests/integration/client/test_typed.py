@@ -178,7 +178,7 @@ def test_interrupted_scan_of_a_transaction_loses_no_items(cluster):
 
 def test_scan_with_two_readers_validates_the_items_of_both(cluster):
     def start():
-        t = kv.typed(TEXT).transaction()
+        t = kv.typed(TEXT).transaction().__enter__()
         items = t.scan()
         next(items)
         return t, items
@@ -191,8 +191,9 @@ def test_scan_with_two_readers_validates_the_items_of_both(cluster):
         t, items = start()
         # Python switches threads at the same points at which it runs signal handlers.
         for location in each_interrupt(read, read):
-            with pytest.raises(Conflict), t:
-                kv.put("c", location)
+            kv.put("c", location)
+            with pytest.raises(Conflict):
+                t.__exit__(None, None, None)
             t, items = start()
 
 

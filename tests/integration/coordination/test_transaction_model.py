@@ -102,7 +102,7 @@ class Execution:
         self.reads: list[tuple[bytes, bytes | None]] = []
         self.writes: dict[bytes, bytes | None] = {}
         self.expiring: set[bytes] = set()
-        """The keys that this attempt has read with a TTL."""
+        """The keys that this attempt has read with a TTL, or after writing them."""
         self.stored_ttls = {key for key, ttl in program.ttls.items() if ttl}
         self.removed_ttls: set[bytes] = set()
         self.raised: Exception | None = None
@@ -150,6 +150,8 @@ class Execution:
         value = None if item is None else item.value
         if key in self.writes:
             assert value == self.writes[key], "a read missed the transaction's own write"
+            if value is not None:
+                self.expiring.add(key)
             return
         self.reads.append((key, value))
         if item is not None and item.lease:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncClient, KvorumError, Unauthenticated
+from kvorum import AsyncClient, InvalidRequest, KvorumError, Unauthenticated
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import run
 from tests.kit.cluster import Cluster
@@ -62,18 +62,31 @@ async def test_secret_is_sent_to_loopback_or_on_request(
     assert SECRET.encode() in received
 
 
-async def test_cli_sends_a_token_only_with_no_tls(monkeypatch, capsys):
+async def test_cli_sends_a_token_only_with_plaintext(monkeypatch, capsys):
     monkeypatch.setenv("KVORUM_TOKEN", SECRET)
     async with recorder() as (port, received):
         command = ["get", "a", "--endpoints", f"{REMOTE}:{port}", "--timeout", "1"]
         assert await asyncio.to_thread(run, command) == Exit.REFUSED
         assert "KVORUM_TLS=off" in capsys.readouterr().err
         assert not received
-        await asyncio.to_thread(run, [*command, "--no-tls"])
+        await asyncio.to_thread(run, [*command, "--plaintext"])
     assert SECRET.encode() in received
 
 
-async def test_mirror_sends_a_password_only_with_no_tls(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("value", ["on", "true", "OFF"])
+def test_tls_variable_accepts_only_off(monkeypatch, value):
+    monkeypatch.setenv("KVORUM_TLS", value)
+    with pytest.raises(InvalidRequest, match="KVORUM_TLS_CA"):
+        AsyncClient("127.0.0.1:1")
+
+
+def test_mirror_rejects_a_plaintext_password_for_etcd(capsys):
+    sides = [f"http://{REMOTE}:1", "127.0.0.1:1"]
+    assert run(["mirror", *sides, "--source-user", "ann"]) == 2
+    assert "allow plaintext with --plaintext" in capsys.readouterr().err
+
+
+async def test_mirror_sends_a_password_only_with_plaintext(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("KVORUM_TLS", "")  # restores the variable, which the command sets
     file = tmp_path / "password"
     file.write_text(SECRET)
@@ -81,9 +94,11 @@ async def test_mirror_sends_a_password_only_with_no_tls(tmp_path, monkeypatch, c
         command = ["mirror", f"{REMOTE}:{port}", f"127.0.0.1:{port}", "--once", "--timeout", "1"]
         command += ["--source-user", "ann", "--source-password-file", str(file)]
         await asyncio.to_thread(run, command)
-        assert "give --source-tls-ca, or allow plaintext with --no-tls" in capsys.readouterr().err
+        assert (
+            "give --source-tls-ca, or allow plaintext with --plaintext" in capsys.readouterr().err
+        )
         assert SECRET.encode() not in received
-        await asyncio.to_thread(run, [*command, "--no-tls"])
+        await asyncio.to_thread(run, [*command, "--plaintext"])
     assert SECRET.encode() in received
 
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from kvorum import RevertConflict
+from kvorum import InvalidRequest, RevertConflict
 from kvorum._undo.removed_ttls import TtlClock
 from tests.simulator.scenarios.process_cluster import run_client
 
@@ -209,16 +209,17 @@ def test_restore_conflicts_only_with_recreated_keys_that_would_still_exist():
         await kv.put_many(dict.fromkeys(["s/plain", "s/same", "s/edited", "s/gone"], "old"))
         await kv.put("s/long", "old", ttl=100)
         await kv.put("s/short", "old", ttl=5)
+        await kv.put("s/leased", "old", lease=await kv.grant_lease(100))
         point = await kv.restore_point(prefix="s/")
-        for name in ("plain", "same", "gone", "long", "short"):
+        for name in ("plain", "same", "gone", "long", "short", "leased"):
             await kv.delete(f"s/{name}")
         await kv.put_many(dict.fromkeys(["s/plain", "s/edited", "s/long", "s/short"], "new"))
-        await kv.put("s/same", "old")
+        await kv.put_many({"s/same": "old", "s/leased": "new"})
         await asyncio.sleep(10)
         revert = partial(kv.revert, prefix="s/", to=point, only="restore")
         with pytest.raises(RevertConflict, match="--skip-conflicts") as raised:
             await revert()
-        assert raised.value.keys == (b"s/long", b"s/plain")
+        assert raised.value.keys == (b"s/leased", b"s/long", b"s/plain")
         assert await kv.get("s/gone") is None
         done = await revert(skip_conflicts=True)
         assert (done.restored, done.conflicts) == (1, raised.value.keys)
@@ -247,3 +248,11 @@ def test_revert_below_level_8_warns_that_it_skips_ttls():
         assert "only from feature level 8" in plan.warnings[0]
 
     run_client(program, level=7)
+
+
+def test_explicit_with_ttl_is_rejected_for_a_backup():
+    async def program(kv):
+        with pytest.raises(InvalidRequest, match="omit --with-ttl"):
+            await kv.revert(prefix="s/", from_backup="unread.kvb", with_ttl=True)
+
+    run_client(program)

@@ -488,3 +488,17 @@ def test_closed_stdin_is_not_read_as_empty_value() -> None:
     )
     assert done.returncode == Exit.INPUT_OUTPUT
     assert done.stderr == b"kvorum: standard input is closed or not readable\n"
+
+
+def test_no_command_has_one_flag_twice() -> None:
+    def check(command: click.Command) -> None:
+        context = click.Context(command)
+        flags = [
+            flag for one in command.get_params(context) for flag in one.opts + one.secondary_opts
+        ]
+        assert len(flags) == len(set(flags)), command.name
+        if isinstance(command, click.Group):
+            for name in command.list_commands(context):
+                check(command.get_command(context, name))
+
+    check(cli)

@@ -137,7 +137,8 @@ async def test_client_close_raises_in_waiters() -> None:
             await following
         with pytest.raises(ClientClosed):
             await view.wait_for(12)
-        assert values(view) == {}, "the view remains readable"
+        with pytest.raises(ClientClosed):
+            values(view)
 
 
 @pytest.mark.parametrize(

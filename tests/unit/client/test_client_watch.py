@@ -216,7 +216,7 @@ def test_blocking_iterator_switches_threads_once_per_page(monkeypatch: pytest.Mo
     node.items = [put(9, f"k{number:03}").item for number in range(500)]
     keys = [item.key for item in node.items]
     with Client("n1:7400") as kv, kv.watch(prefix="k") as watch:
-        transaction = kv.transaction()
+        transaction = kv.transaction().__enter__()  # the fake node cannot validate it
         for found in (kv.scan(prefix="k"), transaction.scan(prefix="k"), watch.present()):
             switches = 0
             assert [one.key for one in found] == keys
