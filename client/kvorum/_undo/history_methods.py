@@ -118,7 +118,7 @@ class HistoryMethods(KeyValue):
 
         Example::
 
-            async for change in kv.folded_history(prefix="app/", since="1h ago"):
+            async for change in kv.folded_history(prefix="app/"):
                 print(change)
         """
         keys = key_or_prefix(None, prefix)

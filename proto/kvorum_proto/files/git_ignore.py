@@ -4,6 +4,7 @@ import contextlib
 from pathlib import Path
 
 from kvorum_proto.files.durability import make_durably
+from kvorum_proto.files.staged_file import write_durably
 
 IGNORE_FILE = ".gitignore"
 IGNORE_TEXT = b"# Created by kvorum.\n*\n"
@@ -17,8 +18,7 @@ def make_ignored(directory: Path, mode: int = 0o777) -> None:
     make_durably(directory, mode)
     if not any(directory.iterdir()):
         with contextlib.suppress(OSError):  # the caller's own writes report the problem
-            (directory / IGNORE_FILE).touch(0o600)
-            (directory / IGNORE_FILE).write_bytes(IGNORE_TEXT)
+            write_durably(directory / IGNORE_FILE, IGNORE_TEXT)
 
 
 def is_unused(directory: Path) -> bool:

@@ -446,7 +446,7 @@ class NodeCore:
     def _log_space(self) -> None:
         space = self.manager.space
         if space.status.is_full and not self._was_full:
-            self._log.error("disk reserve reached", reason=space.status.describe_shortage())
+            self._log.warning("disk reserve reached", reason=space.status.describe_shortage())
         elif self._was_full and not space.status.is_full:
             self._log.info("disk space available", free_bytes=space.status.free_bytes)
         self._was_full = space.status.is_full

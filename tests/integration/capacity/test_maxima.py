@@ -9,8 +9,9 @@ from collections import Counter
 import grpc.aio
 import pytest
 
-from kvorum import AsyncClient, DeleteRange, Put, Scan
-from kvorum_proto.store_pb2 import PutRequest
+from kvorum import AsyncClient, DeleteRange, Put
+from kvorum_proto.command_pb2 import Operation, Range, TxnResult
+from kvorum_proto.store_pb2 import PutRequest, TxnRequest
 from kvorum_server.cluster_limits import (
     MAXIMA,
     STEP_ITEMS_MAX,
@@ -98,8 +99,13 @@ async def test_raised_limits_keep_steps_short(tmp_path):
 
         for number in range(STEP_ITEMS_MAX // KEYS + 1):
             revision = await fill(kv, f"page/{number}/")
-        (page,) = (await kv.txn(then=[Scan(prefix="page/", keys_only=True)])).results
-        assert (len(page.items), page.more) == (STEP_ITEMS_MAX, True)
+        # The library would fetch the rest of the scan.
+        scan = Operation(range=Range(key=b"page/", range_end=b"page0", keys_only=True))
+        request = TxnRequest(success=[scan]).SerializeToString()
+        async with grpc.aio.insecure_channel(cluster.nodes[0].address) as channel:
+            response = await channel.unary_unary("/kvorum.v1.Store/Txn")(request)
+        page = TxnResult.FromString(response).results[0].range
+        assert (len(page.items), bool(page.next_key)) == (STEP_ITEMS_MAX, True)
         (deleted,) = (await kv.txn(then=[DeleteRange(prefix="page/0/", previous=True)])).results
         assert len(deleted.previous) == KEYS
         assert await deletes_by_revision(kv, "page/0/", revision) == [KEYS]

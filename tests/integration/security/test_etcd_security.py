@@ -398,7 +398,7 @@ async def test_audit_record_of_denied_user_change_names_its_target(
     for method, fields, act, more in [
         ("UserAdd", {"name": name, "password": "confidential"}, "add_user", {}),
         ("UserChangePassword", {"name": name, "password": "confidential"}, "set_password", {}),
-        ("UserDelete", {"name": name}, "remove_user", {}),
+        ("UserDelete", {"name": name}, "remove_user", {"keep_leases": True}),
         ("UserGrantRole", {"user": "u", "role": name}, "change_role", {"users_added": ["u"]}),
         ("UserRevokeRole", {"name": "u", "role": name}, "change_role", {"users_removed": ["u"]}),
         ("RoleAdd", {"name": name}, "add_role", {}),

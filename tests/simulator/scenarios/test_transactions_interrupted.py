@@ -153,12 +153,10 @@ def test_crashed_transaction_with_excessive_timeout_is_not_awaited() -> None:
 
     async def commit(process: Process) -> None:
         async with process.client() as kv:
-            transaction = kv.transaction(timeout=600.0)
-            for key in KEYS:
-                transaction.put(key, "mine")
-            with pytest.raises(LimitExceeded, match="transaction_ms_max"):
-                async with transaction:
-                    pass
+            with pytest.raises(LimitExceeded, match="transaction_ms_max"):  # noqa: PT012
+                async with kv.transaction(timeout=600.0) as transaction:
+                    for key in KEYS:
+                        transaction.put(key, "mine")
 
     async def wait(process: Process) -> None:
         async with process.client() as kv:
