@@ -15,7 +15,7 @@ from typing import Any
 
 from kvorum_proto.agreement import VOTERS_MAX, default_replicas, write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.levels import REPLICAS_LEVEL
+from kvorum_proto.levels import OLDEST_LEVEL, REPLICAS_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of, with_raised
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
@@ -42,7 +42,7 @@ def make_bootstrap(
     weights: Mapping[str, int] = MappingProxyType({}),
     write_quorum: int = 0,
     users: BackupUsers | None = None,
-    level: int = 0,
+    level: int = OLDEST_LEVEL,
 ) -> Bootstrap:
     """Return the bootstrap record of a new cluster. `members` is an ordered tuple of (name,
     address).
@@ -102,14 +102,15 @@ def catalog_voters(replicas: int, level: int) -> int:
 def common_level(hellos: Iterable[PeerHello]) -> int:
     """Return the highest feature level that all initial nodes support and allow.
 
-    >>> common_level([PeerHello(supported_level=5), PeerHello(supported_level=4)])
-    4
-    >>> common_level([PeerHello(supported_level=5), PeerHello(supported_level=5, initial_level=2)])
-    2
+    >>> common_level([PeerHello(supported_level=9), PeerHello(supported_level=8)])
+    8
+    >>> common_level([PeerHello(supported_level=9), PeerHello(supported_level=9, initial_level=2)])
+    8
     """
-    return min(
+    allowed = min(
         min(hello.supported_level, hello.initial_level or hello.supported_level) for hello in hellos
     )
+    return max(OLDEST_LEVEL, allowed)
 
 
 def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:

@@ -10,6 +10,7 @@ from random import Random
 from typing import TypeVar
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
 from kvorum_server.events import (
@@ -60,7 +61,7 @@ def bootstrap_record(
         protocol="raft",
         initial_cluster_hash=b"h" * 16,
         settings=config,
-        level=config.initial_level,
+        level=config.initial_level or FEATURE_LEVEL,
     )
 
 

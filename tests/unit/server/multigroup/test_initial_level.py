@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.events import Bootstrapped
 from kvorum_server.initial_cluster import InitialCluster
@@ -33,7 +33,10 @@ def test_restored_cluster_reaches_the_level_of_its_backup(level: int, tmp_path: 
     machine = Machine(bootstrap.members[0].identity)
     machine.turn(Bootstrapped(bootstrap))
     machine.tick(CONFIG.election_ticks_max + 3 * REPORT_TICKS)
-    assert machine.manager.directory.level == level
+    assert machine.manager.directory.level == max(level, OLDEST_LEVEL)
+    catalog = machine.manager.directory.catalog
+    assert catalog is not None
+    assert catalog.level == max(level, OLDEST_LEVEL)
 
 
 def test_restored_node_has_the_highest_level_before_any_election(tmp_path: Path) -> None:
