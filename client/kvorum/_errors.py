@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.text.shorten import shorten
-from kvorum_proto.wire.rules import rule_of
 
 if TYPE_CHECKING:
     from kvorum._types import Item
@@ -250,8 +249,6 @@ class Locked(KvorumError):
     """Whether the leader rejected the request in favor of others in its lock queue."""
     _is_from_wait = False
     """Whether the wait for a lock, permit or leadership timed out, not a request for keys."""
-    _may_be_prepared = False
-    """Whether an earlier copy of the rejected prepare request may hold locks."""
 
 
 class TransactionAborted(KvorumError):
@@ -348,7 +345,7 @@ def from_wire(error: wire.Error) -> KvorumError:
     else:
         exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
     exception._code = error.code
-    exception._rule = rule_of(error)
+    exception._rule = error.rule
     if error.has_yielded and isinstance(exception, Locked):
         exception._has_yielded = True
     return exception

@@ -5,9 +5,3 @@ The ``.proto`` files are the interface for other languages and are included in t
 compiler; ``make check`` verifies that they are current. This package imports no other kvorum
 package.
 """
-
-import sys
-
-from kvorum_proto.moved import MovedModules
-
-sys.meta_path.append(MovedModules())

@@ -125,11 +125,9 @@ async def test_follower_includes_acknowledged_writes_in_start_and_progress(clust
             assert (await client.read()).canceled
 
 
-@pytest.mark.parametrize("is_source_old", [False, True], ids=["current", "0.2.0"])
-async def test_node_without_a_replica_relays_whole_revisions(tmp_path, request, is_source_old):
+async def test_node_without_a_replica_relays_whole_revisions(tmp_path):
     cluster = Cluster(tmp_path, 2, options=["--partitions", "2", "--replicas", "1"])
-    relay, source = cluster.nodes
-    source.modules = request.getfixturevalue("release_0_2") if is_source_old else None
+    relay, _ = cluster.nodes
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.end)
         cluster.start()

@@ -20,6 +20,7 @@ from typing import ClassVar, Self
 
 from kvorum import TLS, AsyncClient, Client, KvorumError, LeaseNotFound, NodeStatus, Transport
 from kvorum.testing import _ports
+from kvorum_proto.levels import OLDEST_LEVEL
 from tests.kit.fork_server import SERVER, Forked, ForkServer
 
 WAIT_TIMEOUT_SECONDS = 30.0
@@ -255,9 +256,17 @@ class Cluster:
 
     def client(self, *, timeout: float = WAIT_TIMEOUT_SECONDS) -> AsyncClient:
         """Return a client with all nodes as endpoints."""
-        return AsyncClient(
-            self.endpoints, timeout=timeout, transport=self.transport, tls=self.client_tls
+        return self._accepting_old_nodes(
+            AsyncClient(
+                self.endpoints, timeout=timeout, transport=self.transport, tls=self.client_tls
+            )
         )
+
+    def _accepting_old_nodes(self, client: AsyncClient) -> AsyncClient:
+        """Let `client` write to the nodes of any release, so that a test can create old data."""
+        if any(node.modules for node in self.nodes):
+            client._caller.dispatcher.directory.level = OLDEST_LEVEL
+        return client
 
     async def status(self, node: NodeProcess) -> NodeStatus | None:
         """Return the status of `node`, or None if it does not respond."""

@@ -55,14 +55,14 @@ class GuardedCluster(Cluster):
 
     def client_of(self, user: str, *, timeout: float = WAIT_TIMEOUT_SECONDS) -> AsyncClient:
         """Return a client that logs in as `user` with a password."""
-        return AsyncClient(
-            self.endpoints, timeout=timeout, tls=self.ca, user=user, password=PASSWORD
+        return self._accepting_old_nodes(
+            AsyncClient(self.endpoints, timeout=timeout, tls=self.ca, user=user, password=PASSWORD)
         )
 
     def certified(self, user: str) -> AsyncClient:
         """Return a client that authenticates as `user` with a certificate."""
-        return AsyncClient(
-            self.endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=self._certificate(user)
+        return self._accepting_old_nodes(
+            AsyncClient(self.endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=self._certificate(user))
         )
 
     def _certificate(self, user: str) -> TLS:

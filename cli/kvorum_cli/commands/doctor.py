@@ -14,7 +14,6 @@ from kvorum import (
     ClusterStatus,
     FaultTolerance,
     KvorumError,
-    Malformed,
     Problem,
     Unavailable,
     fault_tolerance_of,
@@ -152,10 +151,7 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
 
 async def _may_list_transactions(client: AsyncClient) -> bool:
     """Check the permission first, so that ``doctor`` causes no denial in the audit log."""
-    try:
-        identity = await client.whoami()
-    except Malformed:  # nodes of release 0.2 do not support `whoami`
-        return True
+    identity = await client.whoami()
     return not identity.auth_enabled or "members" in identity.capabilities
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
-from kvorum_cli.internals import before_prepared_deletes, readable_point, records_ttls
+from kvorum_cli.internals import before_prepared_deletes, readable_point
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import write_note
 from kvorum_proto.text.quoting import as_typed
@@ -31,16 +31,13 @@ class UndoHint:
     """Whether the change may create keys with a TTL, which a revert does not delete."""
     point: int | datetime | None = None
     """The revision or time to revert to, or None if it is unknown."""
-    restores_ttls: bool = False
-    """Whether the cluster records removed TTLs, so that the revert restores them."""
 
     async def prepare(self, client: AsyncClient) -> None:
         """Record the point to revert to, before the change is made."""
-        # `restore_point` needs read permission, feature level 6 and correct clocks. The change does
-        # not, so it continues without a hint.
+        # `restore_point` needs read permission and correct clocks. The change does not, so it
+        # continues without a hint.
         with suppress(InvalidRequest, PermissionDenied):
             self.point = await client.restore_point(prefix=self.prefix)
-        self.restores_ttls = records_ttls(client)
 
     async def advance_to_history(self, client: AsyncClient) -> None:
         """If the change was the cluster's first write, move `point` to the start of the history.
@@ -93,9 +90,7 @@ class UndoHint:
                 words += [f"--{field.replace('_', '-')}", value]
         caution = " (check its preview for other keys)" if self.is_wider else ""
         omitted = []
-        if not self.restores_ttls:
-            omitted.append("keys with a TTL")
-        elif self.writes_ttls:
+        if self.writes_ttls:
             omitted.append("new keys with a TTL")
         if self.is_inexact:
             omitted.append("values written during the delete")

@@ -8,25 +8,20 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from importlib.util import find_spec
-from pathlib import Path
 from typing import Any
 
 import click
 
-from kvorum import Accounts, AsyncClient, Grant, Identity, Malformed
+from kvorum import Accounts, AsyncClient, Grant, Identity
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals import FIRST_KEY, TO_THE_END
 from kvorum_cli.passwords import read_password
 from kvorum_cli.settings import (
-    PASSWORD_VARIABLE,
     Command,
     CommandGroup,
     call,
-    login_of,
     settings,
     show_help_without_subcommand,
-    tls_paths,
 )
 from kvorum_cli.views.output import (
     counted,
@@ -480,32 +475,7 @@ async def _authenticated_name(client: AsyncClient) -> str:
 
     This also works while auth is disabled.
     """
-    try:
-        return (await client.whoami()).user
-    except Malformed:  # nodes of release 0.2 do not support `whoami`
-        return _configured_name(await client.accounts())
-
-
-def _configured_name(accounts: Accounts) -> str:
-    """Return the user name from the CLI's login options or client certificate, or "" if none.
-
-    The password is not verified.
-    """
-    name, password, file = login_of(settings())
-    has_password = password or file or os.environ.get(PASSWORD_VARIABLE)
-    if name is not None and has_password:
-        return (
-            name if any(user.name == name and user.has_password for user in accounts.users) else ""
-        )
-    path = tls_paths(settings())["tls_certificate"]
-    if not path:
-        return ""
-    if find_spec("cryptography") is None:
-        return name or ""
-    from kvorum_cli.certificates import Certificate, read_certificates
-
-    found = Certificate.of(read_certificates(Path(path))[0])
-    return found.name if found.kind == "user" else ""
+    return (await client.whoami()).user
 
 
 async def _make_admin(client: AsyncClient, name: str) -> None:

@@ -16,7 +16,7 @@ from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END, prefix_end
 from kvorum._recipes.queues.info import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
-from kvorum._undo import removed_ttls, snapshots
+from kvorum._undo import snapshots
 from kvorum._undo.reach import undo_since
 from kvorum._undo.sources import revision_hint
 
@@ -35,7 +35,6 @@ __all__ = [
     "has_expired",
     "prefix_end",
     "readable_point",
-    "records_ttls",
     "revision_hint",
     "status_at",
     "undo_since",
@@ -55,10 +54,6 @@ async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: dat
 def has_expired(lock: Lock) -> bool:
     """Return whether the acquired `lock` was lost because it could not be renewed in time."""
     return not lock.held and lock._taken().kept_lease.is_overdue
-
-
-def records_ttls(client: AsyncClient) -> bool:
-    return removed_ttls.records_ttls(client._caller)
 
 
 async def status_at(client: AsyncClient, endpoints: Sequence[str], timeout: float) -> ClusterStatus:

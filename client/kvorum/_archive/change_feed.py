@@ -25,7 +25,6 @@ from kvorum_proto.command_pb2 import (
     Query,
     RecordArchive,
 )
-from kvorum_proto.levels import ARCHIVE_LEVEL
 from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.backup_file import checksum_of
 
@@ -73,9 +72,8 @@ class ChangeFeed:
         self._caller = client._caller
 
     async def connect(self, purpose: str = "backup follow") -> bytes:
-        """Check the feature level and the permission, and return the cluster's id."""
-        await self._caller.table(purpose, None)  # connects, so that the level is known
-        self._caller.require(ARCHIVE_LEVEL, "a continuous backup")
+        """Check the permission, and return the cluster's id."""
+        await self._caller.table(purpose, None)
         await self._catalog()  # fails without the capability `backup`
         return self._caller.dispatcher.cluster_id
 

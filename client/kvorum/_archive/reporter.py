@@ -44,10 +44,7 @@ class Reporter:
             self._findings.damage_us = time.time_ns() // 1000
 
     async def is_known(self) -> bool:
-        """Return whether the cluster has a report of this location.
-
-        A cluster below feature level 8 stores no reports.
-        """
+        """Return whether the cluster has a report of this location."""
         archives = await self._feed.reported_archives()
         return any(archive.location == self._location for archive in archives)
 

@@ -8,7 +8,6 @@ from kvorum._core.routing import CATALOG_GROUP
 from kvorum._io.caller import Caller
 from kvorum._types import ArchiveStatus, ClusterStatus, Problem
 from kvorum_proto.command_pb2 import CommandBatch, RecordArchive, Submission
-from kvorum_proto.levels import ARCHIVE_REPORTS_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining
 from kvorum_proto.text.quoting import as_typed
 from kvorum_proto.text.times import from_microseconds
@@ -25,10 +24,6 @@ The alert rule KvorumArchiveGap uses the same age.
 
 
 async def record_archive(caller: Caller, report: RecordArchive) -> None:
-    await caller.table("record_archive", None)  # connects, which reveals the feature level
-    if not caller.supports(ARCHIVE_REPORTS_LEVEL):
-        # A node of release 0.5 rejects a command with the other fields.
-        report = RecordArchive(time_us=report.time_us, interval_seconds=report.interval_seconds)
     batch = CommandBatch(submissions=[Submission(record_archive=report)])
     route = caller.dispatcher.route(CATALOG_GROUP)
     done = replace(DONE, request="record_archive")
@@ -46,10 +41,7 @@ def archives_of(cluster: ClusterStatus) -> tuple[ArchiveStatus, ...]:
     if not replicas:
         return ()
     _, node = max(replicas, key=lambda replica: replica[0])
-    if node.archives or node.archive_lag_seconds is None:
-        return node.archives
-    # A node of release 0.5 has only these fields.
-    return (ArchiveStatus("", node.archive_lag_seconds, node.archive_interval_seconds),)
+    return node.archives
 
 
 def archive_problems(cluster: ClusterStatus) -> Iterator[Problem]:

@@ -2,9 +2,8 @@
 
 import asyncio
 
-from kvorum._errors import Malformed, Unavailable
+from kvorum._errors import Unavailable
 from kvorum._io.channel import failure_of, request
-from kvorum._io.login import UNIMPLEMENTED
 from kvorum._kv.key_value import KeyValue
 from kvorum._types import Duration, Grant, Identity
 from kvorum_proto.auth_pb2 import WhoAmIRequest, WhoAmIResponse
@@ -68,8 +67,6 @@ class IdentityMethods(KeyValue):
                     failures[address] = broken
                 else:
                     return _identity_of(WhoAmIResponse.FromString(response))
-            if any(broken.status == UNIMPLEMENTED for broken in failures.values()):
-                raise Malformed("the nodes do not support whoami; upgrade kvorum-server")
             rounds += 1
             await caller.back_off(rounds, max(0.0, deadline - loop.time()))
             if loop.time() >= deadline:

@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 
 from kvorum._types import ClusterStatus, LimitUsage, Problem
-from kvorum_proto.levels import RAISED_LIMITS_LEVEL
 
 WARNING_PART = 0.8
 NODE_REMEDIES = {
@@ -39,8 +38,6 @@ def limit_problems(cluster: ClusterStatus) -> Iterator[Problem]:
         if usage.group:
             place = f"partition {usage.group}"
             remedy = f"raise it with 'kvorum cluster limits {usage.name}={2 * usage.limit}'"
-            if max(node.level for node in cluster.nodes) < RAISED_LIMITS_LEVEL:
-                remedy = f"run 'kvorum cluster level {RAISED_LIMITS_LEVEL}', then {remedy}"
         is_full = usage.used >= usage.limit
         effect = "it rejects new ones" if is_full else "at 100% it rejects new ones"
         yield Problem(

@@ -12,18 +12,12 @@ from kvorum._cluster import status as _status
 from kvorum._core.endpoints import parse_address
 from kvorum._core.results import DONE, MEMBERS, MEMBERSHIP, Decoder, T_co
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._errors import InvalidRequest, Malformed, UnknownOutcome
+from kvorum._errors import InvalidRequest, UnknownOutcome
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
 from kvorum._types import Duration, Member, Membership
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
-from kvorum_proto.levels import (
-    EXPECTED_FIRST_LEVEL,
-    RAISED_LIMITS_LEVEL,
-    REPLICAS_LEVEL,
-    level_rejection,
-)
 from kvorum_proto.text.quoting import as_typed
 
 NAME = "the name of the member"
@@ -303,11 +297,7 @@ class MemberMethods(KeyValue):
         """
         submission = Submission()
         submission.set_replicas.replicas = as_whole(replicas, "replicas", UINT32_MAX)
-        try:
-            await _change(self._caller, submission, timeout)
-        except Malformed:  # the catalog's leader does not know the command
-            message = level_rejection("changing the number of replicas", REPLICAS_LEVEL)
-            raise InvalidRequest(message) from None
+        await _change(self._caller, submission, timeout)
 
     async def raise_limits(
         self, limits: Mapping[str, int], *, timeout: Duration | None = None
@@ -335,10 +325,7 @@ class MemberMethods(KeyValue):
         for name, value in limits.items():
             wanted[as_text(name, "the name of a limit")] = as_whole(value, name)
         deadline = asyncio.get_running_loop().time() + self._caller.seconds(timeout or None)
-        try:
-            await _change(self._caller, submission, timeout)
-        except Malformed:  # the catalog's leader does not know the command
-            raise InvalidRequest(level_rejection("raising limits", RAISED_LIMITS_LEVEL)) from None
+        await _change(self._caller, submission, timeout)
         await _await_limits(self._caller, wanted, deadline)
 
     async def raise_level(self, level: int, *, timeout: Duration | None = None) -> None:
@@ -469,10 +456,6 @@ def _check_cancellable(membership: Membership, name: str) -> None:
         raise InvalidRequest(
             f"no node named {name!r} is expected to join, so nothing was changed; {hint}"
         )
-    is_member = any(member.name == name for member in membership.members)
-    if is_member and membership.level < EXPECTED_FIRST_LEVEL:
-        action = "cancelling a replacement with the member's name"
-        raise InvalidRequest(level_rejection(action, EXPECTED_FIRST_LEVEL, membership.level))
 
 
 async def _await_limits(caller: Caller, wanted: Mapping[str, int], deadline: float) -> None:

@@ -221,7 +221,7 @@ class ClusterMethods(KeyValue):
         if found := fullest(status):
             return found
         reasons = "; ".join(reason for _, reason in status.unreachable)
-        raise Unavailable(f"no node reports its limits: {reasons or 'upgrade the nodes to 0.5'}")
+        raise Unavailable(f"no node reports its limits: {reasons or 'upgrade the nodes'}")
 
     async def compare_states(
         self, *, timeout: Duration | None = None

@@ -70,10 +70,5 @@ async def _reclaim(dial: Dial, node: NodeStatus, request: bytes, timeout: float)
         if not isinstance(failure, Unavailable):
             raise failure from None
         error = f"the connection failed ({broken}); try again when the node is running"
-        if broken.status == "UNIMPLEMENTED":
-            error = (
-                f"the node runs kvorum {node.version}, which frees disk space only in the "
-                "background; upgrade it to 0.3.0 or later"
-            )
     sizes = progress.bytes_before, progress.bytes_now, progress.bytes_held
     return ReclaimedSpace(node.name, node.endpoint, *sizes, error=error)

@@ -9,7 +9,6 @@ from kvorum._cluster.archives import archives_of
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, Problem
-from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 from kvorum_proto.text.amounts import human_size
 
@@ -51,8 +50,7 @@ def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
         for risk in risks_of(await kv.cluster_status(activity=True), time.time()):
             print(risk.severity, risk.text, risk.remedy)
     """
-    # Release 0.1 does not report this field.
-    nodes = [node for node in cluster.nodes if node.election_timeout_ms]
+    nodes = list(cluster.nodes)
     return (
         *(problem for node in nodes for problem in _of_node(node)),
         *(problem for node in nodes for problem in _of_certificates(node, now)),
@@ -269,14 +267,6 @@ def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
         return
     oldest = min(saved.values())
     if now - oldest <= BACKUP_DAYS_MAX * DAY_SECONDS:
-        return
-    if cluster.unreachable and max(node.level for node in cluster.nodes) < BACKUP_TIMES_LEVEL:
-        yield Problem(
-            "note",
-            "the age of the last backup is unknown, because an unreachable node may have served it",
-            f"upgrade all nodes and run 'kvorum cluster level {BACKUP_TIMES_LEVEL}', so that "
-            "every node knows the time of each backup",
-        )
         return
     text = "no node has a record of a complete backup"
     if oldest:  # 0 if a partition was never backed up

@@ -24,7 +24,6 @@ from kvorum._types import (
     StateComparison,
 )
 from kvorum_proto import cluster_pb2 as wire
-from kvorum_proto.levels import RELAY_LEVEL
 from kvorum_proto.wire.stream import StreamBroken
 
 COMPARE_POLL_SECONDS = 0.1
@@ -199,10 +198,10 @@ def endpoint_of(node: NodeStatus) -> str:
 
     An endpoint other than the node's own address may be a load balancer, so it is pinned to the
     member: whichever node receives a call relays it to that member. Pinning is unnecessary with a
-    single member, and impossible below `RELAY_LEVEL`.
+    single member.
     """
     own = next((member.address for member in node.members if member.identity == node.identity), "")
-    if own in ("", node.endpoint) or len(node.members) == 1 or node.level < RELAY_LEVEL:
+    if own in ("", node.endpoint) or len(node.members) == 1:
         return node.endpoint
     pinned = PinnedEndpoint(node.endpoint)
     pinned.member = own

@@ -22,7 +22,6 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.credentials.passwords import PASSWORD_BYTES_MAX, hash_password
-from kvorum_proto.levels import EXPIRING_KEYS_LEVEL, level_rejection
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.runtime.threads import in_thread
 
@@ -153,14 +152,7 @@ class UserMethods(KeyValue):
             caller.dispatcher.route(CATALOG_GROUP), query, _NUMBERS, timeout
         )
         _check_known("user", name, list(numbers))
-        count = None
-        if caller.supports(EXPIRING_KEYS_LEVEL):
-            count = await self._count_owned_keys(numbers[name], timeout)
-        elif keep_keys:
-            rejection = level_rejection("keeping the keys", EXPIRING_KEYS_LEVEL)
-            raise InvalidRequest(
-                f"{rejection}, or delete the keys with keep_keys=False or --delete-keys"
-            )
+        count = await self._count_owned_keys(numbers[name], timeout)
         submission = Submission()
         submission.remove_user.name = name
         submission.remove_user.keep_leases = keep_keys

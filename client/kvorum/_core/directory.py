@@ -20,9 +20,7 @@ from kvorum._core.resolution import Resolution
 from kvorum._core.route import REDIRECTS_MAX, Route
 from kvorum_proto.command_pb2 import WRONG_GROUP, Error
 from kvorum_proto.kv_pb2 import ServerHello
-from kvorum_proto.levels import RELAY_LEVEL
 from kvorum_proto.net.endpoints import Answer, DnsName, Endpoint
-from kvorum_proto.wire.relay import LEVEL_TOO_LOW
 
 REPLACED = (
     "the cluster was restored or recreated after this client connected, so its revisions, leases "
@@ -231,11 +229,8 @@ class Directory:
         members = [link for link in links if link.address in self.members]
         if not members or any(link.state is LinkState.READY for link in members):
             return []
-        if not self.is_reachable:
-            return [REPLACED] if any(link.state is LinkState.FOREIGN for link in links) else []
-        # Only an endpoint such as a load balancer is connected, so the client depends on relays.
-        needs_relay = len(members) > 1 and 0 < self.level < RELAY_LEVEL
-        return [LEVEL_TOO_LOW] if needs_relay else []
+        is_replaced = any(link.state is LinkState.FOREIGN for link in links)
+        return [REPLACED] if is_replaced and not self.is_reachable else []
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:
         """Set and return the next target of `route` (see `route.py`), or None if none is usable."""

@@ -38,9 +38,10 @@ from kvorum._core.results import VALIDATED
 from kvorum._core.retry_queue import RetryQueue
 from kvorum._core.rollbacks import RollbackGuard
 from kvorum._core.route import Route, requeue
-from kvorum._core.routing import RoutingTable
+from kvorum._core.routing import CATALOG_GROUP, RoutingTable
 from kvorum._core.session import ClientSession
 from kvorum._errors import (
+    InvalidRequest,
     KvorumError,
     Unauthenticated,
     WrongCluster,
@@ -50,8 +51,9 @@ from kvorum._errors import (
 from kvorum._operations import REQUEST_BYTES_CEILING, REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import PartitionTable, Replies, ServerFrame, ServerHello
+from kvorum_proto.levels import OLDEST_LEVEL, level_rejection
 from kvorum_proto.net.endpoints import Endpoint
-from kvorum_proto.wire.rules import EXPIRY_LAG, TOO_FULL_FOR_RANGE, rule_of
+from kvorum_proto.wire.rules import EXPIRY_LAG, TOO_FULL_FOR_RANGE
 
 SWEEP_SECONDS = 0.050
 """The interval between sweeps, which check the deadlines of all pending calls. A timer per call
@@ -196,10 +198,14 @@ class Dispatcher:
 
     def submit(self, call: Request) -> None:
         """Queue `call`, or fail it if it is too large. Raise `Busy` if too many calls are pending,
-        or `WrongCluster` if every endpoint belongs to another cluster.
+        `WrongCluster` if every endpoint belongs to another cluster, or `InvalidRequest` if the
+        cluster is too old.
         """
         if self._wrong_cluster:
             raise WrongCluster(self._wrong_cluster)
+        level = self.directory.level
+        if level < OLDEST_LEVEL and self.table is not None and not _works_at_any_level(call):
+            raise InvalidRequest(level_rejection("this client", OLDEST_LEVEL, level or None))
         self.pending.check_capacity()
         # A node closes the stream on an oversized frame, which would delay all other calls.
         if (size := call.size()) > self.request_bytes_max:
@@ -696,6 +702,14 @@ class Dispatcher:
                 route.search(now)
 
 
+def _works_at_any_level(call: Request) -> bool:
+    """Return whether `call` is a request to the catalog or a plain read. An operator needs those to
+    back up and upgrade an old cluster.
+    """
+    is_plain_read = isinstance(call, QueryCall) and call.arm in ("get", "range")
+    return is_plain_read or call.route.group == CATALOG_GROUP
+
+
 def _hides_outcome(call: Request, error: wire.Error) -> bool:
     """Return whether another copy of the rejected write `call` may have been applied."""
     if not isinstance(call, CommandCall) or not call.maybe_applied:
@@ -712,7 +726,7 @@ def _hides_outcome(call: Request, error: wire.Error) -> bool:
 
 def _is_session_full(call: Request, error: wire.Error) -> bool:
     """Return whether `call` was rejected because its session stores too many results."""
-    return rule_of(error) == "session_bytes_max" and not call.promise.done()
+    return error.rule == "session_bytes_max" and not call.promise.done()
 
 
 def _may_release_sequence(call: Request, error: wire.Error) -> bool:

@@ -172,9 +172,7 @@ def _membership(result: wire.Result) -> Membership:
         ),
         groups=groups,
         level=message.level,
-        # Nodes before release 0.4 report 0. Then use the most voters that any partition has.
-        replicas=message.replicas
-        or max((len(members.voters) for members in groups if members.group), default=0),
+        replicas=message.replicas,
     )
 
 

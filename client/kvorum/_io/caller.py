@@ -21,7 +21,6 @@ from kvorum._core.watch_registry import FEEDS_PER_STREAM
 from kvorum._errors import (
     ClientClosed,
     DeadlineExceeded,
-    InvalidRequest,
     KvorumError,
     Unavailable,
     UnknownOutcome,
@@ -35,7 +34,6 @@ from kvorum._operations import as_timeout
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.levels import level_rejection
 from kvorum_proto.net.endpoints import Endpoint
 
 STEP_CALLS_MAX = 16_384
@@ -186,15 +184,6 @@ class Caller:
             await self.query(route, query, VALIDATED, timeout)
             is_outdated = False
         return log_time
-
-    def supports(self, feature: int) -> bool:
-        """Return whether the cluster is known to have `feature`, one of `kvorum_proto.levels`."""
-        return self.dispatcher.directory.level >= feature
-
-    def require(self, feature: int, action: str) -> None:
-        """Raise `InvalidRequest` if the connected cluster lacks the `feature` for `action`."""
-        if not self.supports(feature):
-            raise InvalidRequest(level_rejection(action, feature, self.dispatcher.directory.level))
 
     def route(self, table: RoutingTable, key: bytes, *, stale: bool = False) -> Route:
         return self.dispatcher.route(table.group_of(key), any_replica=stale)

@@ -32,7 +32,7 @@ from kvorum_proto.credentials.user_claim import claim_of
 from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.runtime.clock import boot_time
-from kvorum_proto.wire.rules import PASSWORD_MUST_MATCH, PASSWORD_NEEDS_TLS, login_rule_of
+from kvorum_proto.wire.rules import is_wrong_password
 from kvorum_proto.wire.stream import StreamBroken
 
 M = TypeVar("M", bound=Message)
@@ -44,8 +44,6 @@ TOKEN_VARIABLE = "KVORUM_TOKEN"
 
 AUTH_DISABLED = "FAILED_PRECONDITION"
 """The status of a login at a cluster with auth disabled."""
-UNIMPLEMENTED = "UNIMPLEMENTED"
-"""The gRPC status with which a node rejects a request that its release does not support."""
 LOGIN_SECONDS_MAX = 15.0
 """The timeout of a login. It is long, because a restarted node must check the passwords of all its
 clients again, and each retry would add a TLS handshake.
@@ -111,6 +109,8 @@ class Login:
         If a login at `address` is slow, start another, up to `logins_max`. This helps if `address`
         is a load balancer, which may have chosen a stalled node.
         """
+        if not self.has_secret:  # the node matches the name with the client's certificate
+            return claim_of(self.user)
         self._dials.pop(address, None)
         self._dials[address] = dial
         if len(self._dials) > RENEWAL_ADDRESSES_MAX:
@@ -213,33 +213,19 @@ class Login:
         return self._logins
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
-        """Log in at the node at `address`. There are three possible results:
-
-        - None: the node issued a token, and this object now has a valid one.
-        - The user name, encoded by `claim_of`: the client has no password, or auth is disabled.
-        - An empty string: the node's release is too old to support logins.
-
-        If the result is a string, the client sends that string as its credentials.
+        """Log in at the node at `address`, and store its token. If auth is disabled, return the
+        credentials to send instead: the user name, encoded by `claim_of`.
         """
         try:
             async with stepped_timeout(LOGIN_SECONDS_MAX):
-                if self.password is None:
-                    # This call only checks the node's release: a node without this method cannot
-                    # match the user name with the certificate.
-                    await _call(address, dial, "Auth/WhoAmI", WhoAmIRequest(), WhoAmIResponse)
-                    return claim_of(self.user)
-                response = await self._send_password(address, dial)
+                response = await self._request_token(address, dial)
         except TimeoutError:
             raise StreamBroken(
                 "login timed out: the node did not respond to the login request in time"
             ) from None
-        except StreamBroken as broken:
-            # The error for a password without TLS has the same status as "auth is disabled".
-            needs_tls = login_rule_of(broken.status, str(broken)) == PASSWORD_NEEDS_TLS
-            if needs_tls or broken.status not in (AUTH_DISABLED, UNIMPLEMENTED):
-                raise
+        if response is None:
             self._expects_token = False
-            return claim_of(self.user) if broken.status == AUTH_DISABLED else ""
+            return claim_of(self.user)
         if boot_time() + response.seconds < self._ends_at:
             # Keep the token that lasts longer. A node without a quorum reports a short lifetime.
             return None
@@ -251,6 +237,19 @@ class Login:
             if task is not asyncio.current_task():
                 task.cancel()
         return None
+
+    async def _request_token(self, address: str, dial: DialPlain) -> LoginResponse | None:
+        """Return the node's response to the password, or None if auth is disabled."""
+        try:
+            return await self._send_password(address, dial)
+        except StreamBroken as broken:
+            if broken.status != AUTH_DISABLED:
+                raise
+            # The rejection of a password without TLS has the same status.
+            identity = await _call(address, dial, "Auth/WhoAmI", WhoAmIRequest(), WhoAmIResponse)
+            if identity.auth_enabled:
+                raise
+            return None
 
     async def _send_password(self, address: str, dial: DialPlain) -> LoginResponse:
         """Send the password. If it is rejected and the password file has changed, try again."""
@@ -283,9 +282,7 @@ class Login:
 
 
 def _is_about_password(error: BaseException) -> bool:
-    if not isinstance(error, StreamBroken):
-        return False
-    return login_rule_of(error.status, str(error)) == PASSWORD_MUST_MATCH
+    return isinstance(error, StreamBroken) and is_wrong_password(error.status, str(error))
 
 
 def _retrieve(task: "asyncio.Task[str | None]") -> None:

@@ -20,7 +20,6 @@ from kvorum._core.dispatch import Dispatcher
 from kvorum._io.channel import UNAUTHENTICATED, Dial, Dialled, open_relay, request
 from kvorum._io.pump import WIRE_VERSION
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
-from kvorum_proto.levels import RELAY_LEVEL
 from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.wire.relay import RELAYED_METHODS, STREAM_METHODS
 from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, accepts_connections
@@ -224,8 +223,6 @@ class Relays:
     async def _try_endpoints(self, dial: Dial, address: str, method: str) -> Dialled:
         directory = self.dispatcher.directory
         failure = StreamBroken("no endpoint can relay to it")
-        if 0 < directory.level < RELAY_LEVEL:  # 0 means that the feature level is not known yet
-            raise failure
         if self._is_outside(address):
             endpoints = [other for other in directory.endpoints() if other != address]
         else:

@@ -25,7 +25,6 @@ from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX, as_key, as_whole, range_of
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
-from kvorum_proto.levels import TIMELINE_LEVEL
 from kvorum_proto.text.times import RelativeTime, from_microseconds, parse_time, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
@@ -90,14 +89,6 @@ class Timeline:
         table = await caller.table(request, timeout)
         groups = table.groups_of_range(key, range_end) if range_end else (table.group_of(key),)
         return cls(caller, key, range_end, groups, timeout)
-
-    @property
-    def is_recorded(self) -> bool:
-        """Whether the cluster records times and authors."""
-        return self.caller.supports(TIMELINE_LEVEL)
-
-    def require(self, feature: str) -> None:
-        self.caller.require(TIMELINE_LEVEL, feature)
 
     async def now(self) -> Revisions:
         """Return the current revisions, which include all committed transactions."""
@@ -259,7 +250,6 @@ class Timeline:
 
     async def query_time(self, time_us: int) -> dict[int, TimeResult]:
         """Return each group's response for `time_us`. Fail if the leaders' clocks disagree."""
-        self.require("reading at a time")
         query = Query()
         caller = self.caller
         clock = asyncio.get_running_loop().time
@@ -316,17 +306,13 @@ class Timeline:
                 raise Compacted(
                     f"revision {after} was compacted while it was read", page.compacted_revision
                 )
-            # Nodes before release 0.5 ignore `until`, so it is also applied here.
-            wanted = [
-                change for change in page.changes if not until or change.item.mod_revision <= until
-            ]
-            for change in wanted[: limit - count if limit else None]:
+            for change in page.changes[: limit - count if limit else None]:
                 yield change
-            count += len(wanted)
+            count += len(page.changes)
             if not page.cursor or 0 < limit <= count:
                 return
             request.cursor = page.cursor
-            if limit and len(wanted) == len(page.changes):
+            if limit:
                 request.limit = limit - count
             else:
                 request.limit = 0  # full pages skip the changes after `until` faster

@@ -1,16 +1,12 @@
 """Fetch the read results that a node left out of its response to a txn.
 
-The response to a txn has a size limit, which can truncate three kinds of reads:
+The response to a txn has a size limit, which can truncate two kinds of reads:
 
-- A truncated get looks as if the key were absent.
 - A truncated count looks like the total, but is too low.
 - A truncated scan reports the key at which to continue.
 
-This module repeats truncated gets and counts, and continues truncated scans, at the revision that
-the txn saw.
-
-Gets are truncated only below feature level 5. From that level on, a node rejects a txn whose get
-does not fit into the response.
+This module repeats truncated counts, and continues truncated scans, at the revision that the txn
+saw. A get is never truncated: a node rejects a txn whose get does not fit into the response.
 """
 
 import asyncio
@@ -20,12 +16,10 @@ from typing import NamedTuple
 
 from kvorum._core.results import Decoder
 from kvorum._core.route import Route
-from kvorum._errors import KvorumError, LimitExceeded, UnknownOutcome
+from kvorum._errors import KvorumError, UnknownOutcome
 from kvorum._io.caller import Caller
 from kvorum._operations import TO_THE_END
 from kvorum_proto import command_pb2 as wire
-
-CONCURRENT_READS = 8
 
 _RANGE: Decoder[wire.RangeResult] = Decoder("range", lambda result: result.range, request="txn")
 
@@ -52,24 +46,23 @@ async def complete_reads(
     response: wire.TxnResult,
     *,
     deadline: float,
-    bytes_max: int | None = None,
+    with_scans: bool = True,
 ) -> None:
     """Complete the truncated reads of `txn`, and store their results in `response`.
 
-    `deadline` is a time of the event loop. `bytes_max` limits the completed response; with it,
-    scans stay truncated, because the caller can continue them. A count that cannot be repeated, or
-    a scan whose data is in no revision, also stays marked as truncated, without an error.
+    `deadline` is a time of the event loop. Without `with_scans`, scans stay truncated. A count that
+    cannot be repeated, or a scan whose data is in no revision, also stays marked as truncated,
+    without an error.
 
     Raises:
         UnknownOutcome: A missing value could not be fetched, and the txn changed a key.
         KvorumError: A missing value could not be fetched, and the txn changed nothing.
     """
     steps = list(_executed(txn, response))
-    truncated = list(_truncated(steps, with_scans=bytes_max is None))
+    truncated = list(_truncated(steps, with_scans=with_scans))
     if not truncated:
         return
     writes = list(_writes(steps))
-    gets: list[_Read] = []
     counts: list[_Read] = []
     scans: list[_Read] = []
     for position, read, result in truncated:
@@ -77,26 +70,11 @@ async def complete_reads(
         if revision:
             query = wire.Query(range=read)
             query.range.revision = revision
-            if not read.range_end:
-                gets.append(_Read(query, result))
-            elif read.count_only:
+            if read.count_only:
                 counts.append(_Read(query, result))
             else:
                 scans.append(_Read(query, result))
-        elif not read.range_end:
-            raise UnknownOutcome(
-                f"txn was applied at revision {response.revision}, so do not retry it, but the "
-                f"result of its get of {read.key!r} is lost: the value did not fit into the "
-                "response and cannot be fetched afterwards, because the txn then changed the key "
-                "again; in future, read less data in one txn"
-            )
     try:
-        for first in range(0, len(gets), CONCURRENT_READS):
-            await _repeat(caller, route, gets[first : first + CONCURRENT_READS], deadline)
-            if bytes_max is not None and response.ByteSize() > bytes_max:
-                raise LimitExceeded(
-                    f"the results of the txn exceed {bytes_max} bytes; read fewer keys in one txn"
-                )
         for scan in scans:
             await _continue(caller, route, scan, deadline)
     except KvorumError as error:
@@ -111,20 +89,19 @@ async def complete_reads(
         ) from error
     for count in counts:
         with suppress(KvorumError):
-            await _repeat(caller, route, [count], deadline)
+            await _repeat(caller, route, count, deadline)
 
 
-def has_truncated_reads(txn: wire.Txn, response: wire.TxnResult) -> bool:
-    """Return whether a get or a count of `txn` is truncated."""
+def has_truncated_counts(txn: wire.Txn, response: wire.TxnResult) -> bool:
+    """Return whether a count of `txn` is truncated."""
     return any(_truncated(list(_executed(txn, response)), with_scans=False))
 
 
-async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline: float) -> None:
+async def _repeat(caller: Caller, route: Route, count: _Read, deadline: float) -> None:
     seconds = deadline - asyncio.get_running_loop().time()
-    calls = [caller.start_query(route, read.query, _RANGE, seconds) for read in reads]
-    for read, page in zip(reads, await caller.finish_all(calls), strict=True):
-        page.revision = read.result.revision  # keep the revision of the txn
-        read.result.CopyFrom(page)
+    page = await caller.query(route, count.query, _RANGE, seconds)
+    page.revision = count.result.revision  # keep the revision of the txn
+    count.result.CopyFrom(page)
 
 
 async def _continue(caller: Caller, route: Route, scan: _Read, deadline: float) -> None:
@@ -166,8 +143,7 @@ def _truncated(
     """Yield the position, the request and the result of each truncated read."""
     for position, (operation, result) in enumerate(steps):
         read = operation.range
-        is_scan = bool(read.range_end) and not read.count_only
-        if _lacks_items(result.range, read.limit) and (with_scans or not is_scan):
+        if _lacks_items(result.range, read.limit) and (with_scans or read.count_only):
             yield position, read, result.range
 
 

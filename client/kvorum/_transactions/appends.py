@@ -10,12 +10,10 @@ from kvorum._io.caller import Caller
 from kvorum._io.loop_thread import close_as_error
 from kvorum._kv.new_jobs import AnyQueue, NewJob
 from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId
-from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
 
 
 async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> list[Put]:
     """Return the puts that add `jobs`. Their delays start now."""
-    may_share = caller.supports(RETRYING_QUEUES_LEVEL)
     times: dict[AnyQueue, int] = {}
     puts = []
     for queue, value, delay_ms in jobs:
@@ -27,7 +25,7 @@ async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> 
         # of each prefix separately. Delayed jobs have their own prefixes, so the numbers would
         # differ.
         for put in others:
-            put.shares_suffix = may_share or bool(delay_ms)  # `_now_ms` has checked the level
+            put.shares_suffix = True
         puts += [payload, *others]
     return puts
 

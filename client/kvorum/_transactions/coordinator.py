@@ -44,13 +44,6 @@ but may still apply the request that was sent to it.
 """
 
 
-def may_be_prepared(error: KvorumError) -> bool:
-    """Return whether a group may hold locks, although its prepare request failed with `error`."""
-    if isinstance(error, Locked):
-        return error._may_be_prepared
-    return isinstance(error, UnknownOutcome)
-
-
 def identity_of(text: str) -> TransactionId:
     """Parse the result of `text_of`, which is `<hex number>-<primary>-<not_after>`.
 
@@ -165,7 +158,10 @@ class Coordinator:
             for group, response in responses.items()
             if isinstance(response, KvorumError)
         }
-        self._locked -= {group for group, error in errors.items() if not may_be_prepared(error)}
+        # A group may hold locks only if the outcome of its prepare request is unknown.
+        self._locked -= {
+            group for group, error in errors.items() if not isinstance(error, UnknownOutcome)
+        }
         for group, error in errors.items():
             if isinstance(error, (UnknownOutcome, DeadlineExceeded)):
                 raise DeadlineExceeded(

@@ -18,7 +18,7 @@ from kvorum._core.results import LEASE_KEEP_ALIVE
 from kvorum._errors import KvorumError, Locked, TransactionAborted
 from kvorum._io.caller import Caller
 from kvorum._io.transaction_ids import new_identity
-from kvorum._transactions.coordinator import Answers, may_be_prepared
+from kvorum._transactions.coordinator import Answers
 from kvorum._transactions.reservation import HOLD_SECONDS_MIN, Reservation, hold_seconds_for
 from kvorum._transactions.round import send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
@@ -103,8 +103,7 @@ async def lock(
     async def lock_group(group: int) -> "TransactionOutcome | KvorumError":
         while True:
             response = (await send_round(caller, {group: messages[group]}, timeout))[group]
-            may_retry = isinstance(response, Locked) and not may_be_prepared(response)
-            if not may_retry or loop.time() >= give_up_at:
+            if not isinstance(response, Locked) or loop.time() >= give_up_at:
                 return response
             await asyncio.sleep(PAUSE_SECONDS)
 

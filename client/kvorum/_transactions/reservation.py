@@ -17,7 +17,6 @@ from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX
 from kvorum_proto.command_pb2 import Query, TransactionPart
-from kvorum_proto.levels import RESERVATION_AGE_LEVEL, RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES, WRITE_DELAY_MS_MAX
 
 HOLD_SECONDS_MIN = 0.5
@@ -58,10 +57,9 @@ class Reservation:
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
         """Wait until every group has reserved the keys for `hold_seconds`.
 
-        Return False if a request fails, the cluster does not support reservations, or the event
-        loop's time reaches `deadline`.
+        Return False if a request fails, or the event loop's time reaches `deadline`.
         """
-        if not (self._is_supported and self._parts):
+        if not self._parts:
             return False
         *earlier, last = self._parts
         # All clients queue in ascending order of groups, so reservations cannot deadlock. Other
@@ -85,7 +83,7 @@ class Reservation:
         loop = asyncio.get_running_loop()
         route = self._caller.dispatcher.route(group)
         query = self._query(group, hold_seconds, activate=activate)
-        if self._granted and self._caller.supports(RESERVATION_AGE_LEVEL):
+        if self._granted:
             # Clients leave a queue one at a time. If each started at the end of the next queue, the
             # wait would grow with the product of the queues' lengths.
             query.reserve.waited_ms = int((loop.time() - self._created_at) * 1000)
@@ -109,18 +107,13 @@ class Reservation:
 
     def announce(self, hold_seconds: float) -> None:
         """Request the reservation in all groups, without waiting for the responses."""
-        if self._is_supported:
-            self._requested.update(self._parts)
-            self._send(list(self._parts), hold_seconds, activate=True)
+        self._requested.update(self._parts)
+        self._send(list(self._parts), hold_seconds, activate=True)
 
     def release(self) -> None:
         """Release the reservation, without waiting for the responses."""
         self._send(sorted(self._requested), hold_seconds=0.0)
         self._requested.clear()
-
-    @property
-    def _is_supported(self) -> bool:
-        return self._caller.supports(RESERVATION_LEVEL)
 
     def _send(self, groups: list[int], hold_seconds: float, *, activate: bool = False) -> None:
         for group in groups:

@@ -14,7 +14,6 @@ from kvorum._io.commit_budget import CommitBudget
 from kvorum._kv.jobs import Completion
 from kvorum._transactions.reservation import Reservation, hold_seconds_for
 from kvorum_proto.command_pb2 import TransactionPart
-from kvorum_proto.levels import RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import WRITE_DELAY_MS_MAX
 
 RANDOM_RETRIES = 2
@@ -66,8 +65,7 @@ class Retries:
     @property
     def may_reserve(self) -> bool:
         """Whether the transaction reserves its keys after at most `RANDOM_RETRIES` retries."""
-        is_supported = self._caller.supports(RESERVATION_LEVEL)
-        return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
+        return self._may_reserve and self._overruns < OVERRUNS_MAX
 
     def record_rejection(self, sent_at: float) -> None:
         """Record that the commit which began at the event loop time `sent_at` has failed."""

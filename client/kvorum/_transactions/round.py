@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from kvorum._core.call import CommandCall, Request, response_lost
 from kvorum._core.results import DECIDED, PREPARED, RECOVERED
-from kvorum._errors import InvalidRequest, KvorumError, Locked, TransactionAborted
+from kvorum._errors import InvalidRequest, KvorumError, TransactionAborted
 from kvorum._io.caller import Caller, Pending
 from kvorum._transactions.coordinator import Answers
 from kvorum_proto.command_pb2 import (
@@ -56,10 +56,6 @@ def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
         # The outcome is unknown: an earlier copy may have committed, and its record may have been
         # deleted since.
         return response_lost(call, str(failure))
-    if isinstance(failure, Locked) and message.HasField("prepare"):
-        # Below feature level 5, a leader can reject the retry of a prepare that has succeeded.
-        failure = Locked(str(failure))
-        failure._may_be_prepared = True
     return failure
 
 

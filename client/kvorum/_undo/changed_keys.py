@@ -45,7 +45,6 @@ class ChangedKeys:
     @classmethod
     async def read(cls, timeline: Timeline, spans: Iterable[Span], signature: str) -> "ChangedKeys":
         """Read the keys of the `history.Bulk` that has these `spans` and this `signature`."""
-        timeline.require("a bulk change")
         keys: dict[bytes, Written] = {}
         oldest = None
         async for group, write in writes(_changes_in(timeline, spans)):

@@ -113,7 +113,6 @@ class Selection:
 
     async def changes(self, limit: int = 0) -> AsyncIterator[Change]:
         """Yield up to `limit` changes (0 for all), newest first, merging the groups by time."""
-        self.timeline.require("the history of a prefix, or with a filter,")
         newest = await self.timeline.now()  # waits for committed transactions
         for bound in (self.since, self.until):
             if isinstance(bound, int):

@@ -1,6 +1,5 @@
 """The methods of `AsyncClient` that list past changes."""
 
-import asyncio
 import os
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
@@ -8,10 +7,10 @@ from contextlib import suppress
 from datetime import datetime
 
 from kvorum._core import scan as _scan
-from kvorum._errors import Compacted, DeadlineExceeded
+from kvorum._errors import Compacted
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline, key_or_prefix
-from kvorum._kv.watch import NOTHING_WRITTEN, Watch, put_of
+from kvorum._kv.watch import NOTHING_WRITTEN, put_of
 from kvorum._operations import (
     UINT32_MAX,
     as_bytes,
@@ -22,7 +21,6 @@ from kvorum._types import Bytes, Duration, Event, Time
 from kvorum._undo.archived_history import ArchivedSelection
 from kvorum._undo.history import Bulk, BulkChange, Selection, as_event, as_filters, folded
 
-POLL_SECONDS = 0.01
 HISTORY_ATTEMPTS = 3
 """An attempt fails if a compaction discards the revisions that it is reading."""
 
@@ -166,39 +164,6 @@ class HistoryMethods(KeyValue):
             item = await self.get(key, revision=oldest, timeout=timeout)
         if item is not None:
             events.append(put_of(item))
-        if timeline.is_recorded:
-            changes = timeline.changes(group, after=oldest, limit=limit)
-            events += reversed([as_event(change) async for change in changes])
-        elif (newest := (await timeline.now())[group]) > oldest:
-            # Below feature level 6, only a watch can read the history.
-            async with self.watch(key, from_revision=oldest + 1, timeout=timeout) as watch:
-                await _collect(watch, newest, events, self._caller.seconds(timeout))
+        changes = timeline.changes(group, after=oldest, limit=limit)
+        events += reversed([as_event(change) async for change in changes])
         return tuple(reversed(events))
-
-
-async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: float) -> None:
-    """Append the events of a single-key `watch` to `events`, up to and including `revision`.
-
-    Raise `DeadlineExceeded` if the watch does not advance for `seconds`.
-    """
-    clock = asyncio.get_running_loop().time
-    position = 0
-    advanced_at = clock()
-    while True:
-        while event := await watch.next(timeout=POLL_SECONDS):
-            if event.revision > revision:
-                return
-            events.append(event)
-        # `reached` is the first revision that may still have events. A node sends a progress
-        # notification when a new watch has caught up.
-        (reached,) = watch.places.values()
-        if reached > revision:
-            return
-        if reached != position:
-            position = reached
-            advanced_at = clock()
-        elif clock() - advanced_at > seconds:
-            raise DeadlineExceeded(
-                f"no node sent more of the key's history for {seconds:g} s; retry with a longer "
-                "timeout"
-            )

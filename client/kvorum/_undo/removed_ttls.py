@@ -13,18 +13,11 @@ from kvorum._kv.timeline import Timeline
 from kvorum._operations import INT64_MAX
 from kvorum._types import Duration, Item
 from kvorum_proto.command_pb2 import HistoryQuery, Query
-from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 
 # The reasons for skipping a key, as they appear in warnings.
 NEW = "did not exist before and will expire"
 REPLACED = "would have expired but got a new TTL or lease"
-UNKNOWN = (
-    f"had a granted or revoked lease, or lost a TTL below feature level {EXPIRY_HISTORY_LEVEL}"
-)
-
-
-def records_ttls(caller: Caller) -> bool:
-    return caller.supports(EXPIRY_HISTORY_LEVEL)
+UNKNOWN = "had a granted or revoked lease, or a TTL that the history has not recorded"
 
 
 class TtlClock(NamedTuple):
@@ -145,8 +138,6 @@ class RemovedTtls:
 async def _first_removals(timeline: Timeline, starts: Mapping[int, int]) -> dict[bytes, Removal]:
     """Return the first removal of each key after the revision in `starts` of its group."""
     removals: dict[bytes, Removal] = {}
-    if not records_ttls(timeline.caller):
-        return removals
     for group, after in starts.items():
         clock: TtlClock | None = None
         latest: dict[bytes, tuple[int, int]] = {}  # the last lease of each key, and its deadline

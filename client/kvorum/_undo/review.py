@@ -17,7 +17,6 @@ from kvorum._undo.plan import Revert
 from kvorum._undo.selection import RevertSelection
 from kvorum._undo.target import changes_between, time_of
 from kvorum_proto.command_pb2 import HistoryEvent
-from kvorum_proto.levels import UNDO_HISTORY_LEVEL
 from kvorum_proto.text.times import from_microseconds, to_microseconds
 
 REVIEWED_KEYS_MAX = 100_000
@@ -42,8 +41,6 @@ async def review(
     if plan.revision:
         moment = await time_of(timeline, plan.revision)
         plan.target += f" ({moment.isoformat() if moment else 'time unknown'})"
-    if not timeline.is_recorded:
-        return
     steps = islice(plan.steps(), min(plan.writes, REVIEWED_KEYS_MAX))
     actions = {step.key: step.action for step in steps}
     # The plan is complete, so a compaction only shortens the review.
@@ -65,12 +62,10 @@ async def review(
 async def _authors(timeline: Timeline, keys: list[bytes]) -> dict[bytes, str]:
     """Return the last author of each of `keys` that has changed recently.
 
-    If the cluster can look up single keys, add the authors of up to `LOOKUPS_MAX` further keys.
+    Then look up the authors of up to `LOOKUPS_MAX` further keys.
     """
     missing = dict.fromkeys(keys)
     authors: dict[bytes, str] = {}
-    # Before release 0.5, a node reads its whole history to find one key.
-    has_index = timeline.caller.supports(UNDO_HISTORY_LEVEL)
 
     def record(change: HistoryEvent | None) -> None:
         if change and change.time_us and change.item.key in missing:
@@ -79,16 +74,15 @@ async def _authors(timeline: Timeline, keys: list[bytes]) -> dict[bytes, str]:
 
     count = len(keys) + OTHER_CHANGES_MAX // len(timeline.groups)
     for group, newest in (await timeline.now()).items():
-        after = max(0, newest - count) if has_index else 0
+        after = max(0, newest - count)
         async for change in timeline.changes(
             group, after=after, limit=count, keys_only=True, allow_compacted=True
         ):
             record(change)
             if not missing:
                 return authors
-    if has_index:
-        for key in list(missing)[:LOOKUPS_MAX]:
-            record(await _last_change(timeline, key))
+    for key in list(missing)[:LOOKUPS_MAX]:
+        record(await _last_change(timeline, key))
     return authors
 
 

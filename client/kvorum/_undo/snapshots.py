@@ -27,7 +27,6 @@ async def present(timeline: Timeline) -> AsyncIterator[Item]:
     floor = await timeline.now()
     if len(timeline.groups) == 1:
         return _items(timeline, floor, {})
-    timeline.require("a revert in several partitions")
     # `now` waits for committed transactions. A transaction that `cut` splits therefore has no write
     # up to `floor`, and all its writes up to `ceiling`.
     cut = await timeline.now()

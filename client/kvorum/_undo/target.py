@@ -38,7 +38,7 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
     # This rejects the first change after a clock was set back. The microsecond before that change
     # has occurred only once, but does not directly precede it.
     await timeline.resolve(time_us)
-    if len(timeline.groups) > 1 and timeline.is_recorded:
+    if len(timeline.groups) > 1:
         # A state includes a whole transaction from its first write in any group.
         search = partial(changes_between, timeline, until_us=time_us, transactions_only=True)
         # The start of each transaction that has a write at exactly this time.
@@ -85,8 +85,6 @@ async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
 
 async def time_of(timeline: Timeline, revision: int) -> datetime | None:
     """Find the time of `revision` by bisection. Return None if it is unknown or uncertain."""
-    if not timeline.is_recorded:
-        return None
     (group,) = timeline.groups
     # The time 1 precedes the history, so the result has the oldest available time.
     bounds = await _resolve(timeline, group, 1)

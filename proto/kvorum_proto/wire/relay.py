@@ -7,8 +7,6 @@
 The member accepts with an empty frame. Both streams then carry the frames of the call itself.
 """
 
-from kvorum_proto.levels import RELAY_LEVEL
-
 RELAY = "Cluster/Relay"
 PEER_RELAY = "Peer/Relay"
 ACCEPTED = b""
@@ -24,4 +22,3 @@ RELAYED_METHODS = (
 """The calls that a node relays. Logins are omitted, because their checks depend on the caller's own
 connection.
 """
-LEVEL_TOO_LOW = f"nodes relay to other members only from feature level {RELAY_LEVEL} on"

@@ -19,7 +19,6 @@ from kvorum_server.gateway.sdk import (
     as_event,
     folded,
     key_or_prefix,
-    records_ttls,
 )
 
 SEARCH_SECONDS = 10.0
@@ -136,7 +135,6 @@ async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
         "keys_base64": [encode(written.key) for written in change.keys]
         if change.is_series
         else None,
-        "restores_ttls": records_ttls(change.timeline.caller),
     }
 
 

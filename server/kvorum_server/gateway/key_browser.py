@@ -104,18 +104,12 @@ def _row(entry: LevelEntry) -> Json:
     row: Json = {"key_base64": encode(entry.key), "is_prefix": entry.is_prefix}
     if (item := entry.item) is None:
         return row
-    # A character has up to 4 bytes in UTF-8.
-    text = item.value[: 4 * PREVIEW_BYTES].decode("utf-8", "backslashreplace")
     return {
         **row,
         **preview(item.value),
         "revision": item.mod_revision,
         "version": item.version,
         "lease": bool(item.lease),
-        # The page does not use these three fields, but scripts written for release 0.2 may.
-        "id": item.key.hex(),
-        "key": item.key.decode("utf-8", "backslashreplace"),
-        "value": text[:PREVIEW_BYTES],
     }
 
 

@@ -35,7 +35,7 @@ class LocalCommits:
         entry. `term` is the term of the leader that responded.
         """
         replica = self._replicas.get(group)
-        if replica is None or not commit:  # releases up to 0.4 report no commit index
+        if replica is None or not commit:
             return
         if commit > self._reported.get(group, (0, 0))[0]:
             self._reported[group] = (commit, term)

@@ -8,7 +8,7 @@ from typing import Literal, TypeVar
 
 from kvorum import AsyncClient, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query
-from kvorum_proto.wire.rules import STORAGE_QUOTA, rule_of
+from kvorum_proto.wire.rules import STORAGE_QUOTA
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.origin import ORIGIN
@@ -112,7 +112,7 @@ class NodeClient(AsyncClient):
         self.caller = self._caller
         # A retry can succeed after a leader with a full disk has handed over its leadership. A
         # leader over its quota does not hand over, so that error is returned immediately.
-        self.caller.dispatcher.waits_for_space = lambda error: rule_of(error) != STORAGE_QUOTA
+        self.caller.dispatcher.waits_for_space = lambda error: error.rule != STORAGE_QUOTA
         self.local = self.caller.local = open_local(self.caller, lambda: self.user)
         self.user = user
         """The user as which each new connection authenticates."""

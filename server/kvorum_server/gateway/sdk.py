@@ -25,7 +25,7 @@ from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
 from kvorum._kv.timeline import Timeline, item_at, key_or_prefix
-from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
+from kvorum._kv.txn_reads import complete_reads, has_truncated_counts
 from kvorum._operations import (
     FIRST_KEY,
     INT64_MAX,
@@ -47,7 +47,6 @@ from kvorum._types import Bytes
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import Bulk, Change, Selection, Span, as_event, folded
 from kvorum._undo.reach import undo_since
-from kvorum._undo.removed_ttls import records_ttls
 
 __all__ = [
     "DONE",
@@ -100,13 +99,12 @@ __all__ = [
     "glob_of",
     "groups_without_quorum",
     "has_leaders",
-    "has_truncated_reads",
+    "has_truncated_counts",
     "item_at",
     "key_or_prefix",
     "prefix_end",
     "range_of",
     "recipe_prefix",
-    "records_ttls",
     "stream_backup",
     "too_large",
     "undo_since",

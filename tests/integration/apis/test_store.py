@@ -150,17 +150,6 @@ async def test_burst_of_calls_is_served_or_rejected_as_busy(cluster: Cluster) ->
         assert len(errors) < len(responses)
 
 
-async def test_request_id_requires_feature_level_3(tmp_path: Path) -> None:
-    async with (
-        new_cluster(tmp_path, 1, "--initial-level", "2") as cluster,
-        Caller(cluster.nodes[0]) as caller,
-    ):
-        with pytest.raises(grpc.aio.AioRpcError, match="kvorum cluster level 3") as refused:
-            await caller.unary(api.PutRequest(key=b"k", request_id="r"), wire.PutResult)
-        assert refused.value.code() is grpc.StatusCode.FAILED_PRECONDITION
-        assert (await caller.unary(api.GetRequest(key=b"k"), wire.GetResult)).ByteSize() <= 12
-
-
 async def test_watch_resumed_on_another_node_delivers_missed_changes(cluster: Cluster) -> None:
     first, second, _ = cluster.nodes
     async with Caller(first) as first_caller, Caller(second) as second_caller:

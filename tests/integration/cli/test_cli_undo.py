@@ -153,12 +153,3 @@ def test_hint_of_import_states_that_new_keys_with_a_ttl_stay(cluster, tmp_path, 
     options = ["--endpoints", cluster.endpoints, "--timeout", str(WAIT_TIMEOUT_SECONDS)]
     assert run([*options, "import", str(file)]) == 0
     assert ", except for new keys with a TTL: kvorum revert" in capsys.readouterr().err
-
-
-def test_hint_below_level_8_states_that_it_omits_ttls(tmp_path, capsys):
-    with reusable_cluster(tmp_path, 1, options=["--initial-level", "7"]) as old:
-        options = ["--endpoints", old.endpoints, "--timeout", str(WAIT_TIMEOUT_SECONDS)]
-        assert run([*options, "put", "session/1", "", "--ttl", "3600"]) == 0
-        assert run([*options, "delete", "--prefix", "session/"]) == 0
-    hint = capsys.readouterr().err
-    assert "to undo, except for keys with a TTL: kvorum revert" in hint

@@ -23,9 +23,10 @@ from kvorum_proto.net.tls import Tls
 from kvorum_proto.peer_pb2 import RelayedCall
 from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire import grpc_stream
-from kvorum_proto.wire.relay import LEVEL_TOO_LOW, PEER_RELAY
+from kvorum_proto.wire.relay import PEER_RELAY
 from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, dial
 from kvorum_server.clients.relay_service import REQUEST_BYTES_MAX
+from tests.integration.support.released import RELEASES, installed
 from tests.kit.cluster import UNREACHABLE, WAIT_TIMEOUT_SECONDS, Cluster, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster
 from tests.kit.tunnel import FAULTS, Balancer, hidden, named_locations
@@ -303,26 +304,11 @@ async def test_relays_count_against_the_users_connection_limit(guarded: GuardedC
     await eventually(is_admitted, "the closed relays no longer count")
 
 
-async def test_below_level_7_nothing_is_relayed_and_the_error_names_the_level(
+async def test_released_node_as_endpoint_leaves_the_error_of_the_direct_connection(
     tmp_path: Path,
 ) -> None:
-    options = ("--initial-level", "6", "--partitions", "2", "--replicas", "1")
-    async with plain_cluster(tmp_path, 2, *options) as cluster:
-        first, second = cluster.nodes
-        with pytest.raises(StreamBroken, match=LEVEL_TOO_LOW):
-            await open_relay(dial, first.address, second.address, "KV/Session")
-        with Balancer([first]) as tunnel, hidden():
-            async with connect(tunnel.address) as kv:
-                await kv.partitions()
-                with pytest.raises(KvorumError, match=LEVEL_TOO_LOW):
-                    await kv.get_many(KEYS, timeout=0.5)
-
-
-async def test_released_node_as_endpoint_leaves_the_error_of_the_direct_connection(
-    tmp_path: Path, old: Path
-) -> None:
     cluster = Cluster(tmp_path, 1)
-    cluster.nodes[0].modules = old
+    cluster.nodes[0].modules = installed(RELEASES[-1])
     try:
         cluster.start()
         await cluster.ready()

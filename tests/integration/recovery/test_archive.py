@@ -9,8 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvorum import InvalidRequest, Put
-from kvorum._archive.change_feed import ChangeFeed
+from kvorum import Put
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import NotCovered, open_archives, open_store, time_text
 from kvorum._archive.store import Damaged, StoreFailed, StoreFull
@@ -24,7 +23,7 @@ from tests.integration.support.archive import (
     now_us,
     site,
 )
-from tests.kit.cluster import run_program, running_cluster
+from tests.kit.cluster import run_program
 from tests.kit.fork_server import KVORUM
 
 __all__ = ["cluster", "follower", "site"]
@@ -226,12 +225,3 @@ async def test_revert_reads_a_time_of_the_archive(cluster, site, follower):
     arguments = ("revert", "k", "--from-backup", str(site.root), "--to", good, "--yes")
     done = run_program(KVORUM, *arguments, KVORUM_ENDPOINTS=cluster.endpoints)
     assert (done.returncode, (await site.kv.get("k")).value) == (0, b"good"), done.stderr
-
-
-async def test_follower_requires_level_7(tmp_path):
-    async with (
-        running_cluster(tmp_path, 1, options=("--initial-level", "6")) as cluster,
-        cluster.client() as kv,
-    ):
-        with pytest.raises(InvalidRequest, match="feature level 7"):
-            await ChangeFeed(kv).connect()

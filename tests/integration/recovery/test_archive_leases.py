@@ -8,25 +8,38 @@ import pytest
 from kvorum._archive.leases import decode_lease
 from kvorum._archive.lookup import locate
 from kvorum._archive.merge import Merge
-from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import BackupLease, BackupReader, LeasesBlock
 from tests.integration.support.archive import Site, now_us
-from tests.kit.cluster import running_cluster
+from tests.integration.support.released import RELEASES, installed
+from tests.kit.cluster import Cluster, running_cluster
 
 PARTITIONS = 4
 
 
 @pytest.fixture
-async def site(tmp_path, request):
-    """A site at the feature level of the parameter, by default the highest."""
-    level = getattr(request, "param", FEATURE_LEVEL)
-    options = ["--partitions", str(PARTITIONS), "--initial-level", str(level)]
+async def site(tmp_path):
+    options = ["--partitions", str(PARTITIONS)]
     async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
         yield Site(kv, tmp_path / "archive")
 
 
-@pytest.mark.parametrize("site", [7], indirect=True)
-async def test_refreshed_key_below_level_8_gets_the_ttl_of_its_nearest_version(site):
+@pytest.fixture
+async def old_site(tmp_path):
+    """A site whose history has no leases, as in release 0.5."""
+    cluster = Cluster(
+        tmp_path, 1, options=["--partitions", str(PARTITIONS), "--initial-level", "7"]
+    )
+    cluster.nodes[0].modules = await asyncio.to_thread(installed, RELEASES[-1])
+    try:
+        cluster.start()
+        async with cluster.client() as kv:
+            yield Site(kv, tmp_path / "archive")
+    finally:
+        cluster.end()
+
+
+async def test_refreshed_key_in_an_old_archive_gets_the_ttl_of_its_nearest_version(old_site):
+    site = old_site
     kv = site.kv
     follower = await site.follower()
     await kv.put("in the base", "", ttl=7200)

@@ -53,7 +53,7 @@ async def copy_disk(cluster, source, target):
 
 @pytest.mark.parametrize(("writes", "is_released"), [(1, False), (9, False), (9, True)])
 async def test_return_to_a_disk_snapshot_leaves_a_gap(tmp_path, writes, is_released):
-    async with running_cluster(tmp_path, 1, options=("--initial-level", "7")) as cluster:
+    async with running_cluster(tmp_path, 1) as cluster:
         data, snapshot = cluster.nodes[0].data, tmp_path / "snapshot"
         await copy_disk(cluster, data, snapshot)
         async with cluster.client() as kv:
@@ -92,7 +92,7 @@ async def test_running_follower_notices_a_disk_snapshot(tmp_path):
 
 
 async def test_release_0_5_and_this_one_continue_each_other(tmp_path):
-    options = ("--initial-level", "7", "--partitions", "2")
+    options = ("--partitions", "2")
     async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
         site, moments = Site(kv, tmp_path / "archive"), []
         for value in "12":

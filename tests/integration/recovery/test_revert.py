@@ -35,7 +35,7 @@ from kvorum_proto.text.times import parse_time
 from kvorum_proto.wire.backup_file import BackupWriter, encode_item
 from kvorum_proto.wire.tokens import partition_of
 from tests.integration.support.cli import up
-from tests.integration.support.released import RELEASES, raise_level, rotated_by_level
+from tests.integration.support.released import RELEASES, rotated_by_level
 from tests.integration.support.released_data import unpack
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
@@ -75,14 +75,11 @@ async def filled(kv, prefix, count):
     return written
 
 
-async def test_plan_pickled_with_the_module_names_of_0_5_is_applied(kv):
+async def test_pickled_plan_is_applied(kv):
     good = await kv.put("pickled", "good")
     await kv.delete("pickled")
     plan = await kv.revert("pickled", to=good.revision, dry_run=True)
-    pickled = pickle.dumps(plan, protocol=0)
-    released = pickled.replace(b"kvorum._undo.plan", b"kvorum._transactions.revert_plan")
-    assert released != pickled
-    await kv.apply_revert(pickle.loads(released))
+    await kv.apply_revert(pickle.loads(pickle.dumps(plan)))
     assert (await kv.get("pickled")).value == b"good"
 
 
@@ -459,29 +456,6 @@ async def test_version_older_than_the_history_is_restored_by_its_revision(kv):
         await kv.revert("{old}b", to=good.revision)
     assert (await kv.revert("{old}a", to=good.revision)).changed == 1
     assert (await kv.get("{old}a")).value == b"good"
-
-
-async def test_first_dated_write_is_reverted_at_the_time_that_the_error_names(tmp_path):
-    options = [*FOUR, "--initial-level", "5"]
-    async with running_cluster(tmp_path, 1, options=options) as cluster:
-        async with cluster.client() as kv:
-            await filled(kv, b"app/", 12)
-            written = await values(kv, "app/")
-        await raise_level(cluster, 6)
-        async with cluster.client() as kv:
-
-            async def knows_level():
-                await kv.get("any")
-                return kv._caller.dispatcher.directory.level == 6
-
-            await eventually(knows_level, "the node reports the new level")
-            before = now()
-            await kv.delete_range(prefix="app/")
-            with pytest.raises(Compacted) as raised:
-                await kv.revert(prefix="app/", to=before)
-            oldest = str(raised.value).partition("oldest available time is ")[2].split()[0]
-            await kv.revert(prefix="app/", to=oldest)
-            assert await values(kv, "app/") == written
 
 
 def test_export_of_the_past_reports_keys_whose_lease_has_ended(store, cluster, capsys):

@@ -13,9 +13,7 @@ from kvorum import AsyncClient, Unauthenticated
 from kvorum._core.results import PUT
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
-from kvorum_proto.levels import ORIGIN_LEVEL
 from tests.integration.support.audit_log import Audit
-from tests.integration.support.released import raise_level
 from tests.kit.cluster import LONG_TTL, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
@@ -72,25 +70,6 @@ async def test_store_calls_have_the_address_of_each_caller(tmp_path: Path) -> No
             assert written["via"] != written["address"]
             addresses.add(written["address"])
         assert len(addresses) == 2
-
-
-async def test_store_call_below_the_origin_level_has_no_origin(tmp_path: Path) -> None:
-    """The audit log's "via" field appears only from the feature level ``ORIGIN_LEVEL`` on.
-
-    Below that level, older nodes may be present, and they reject commands that carry this data.
-    """
-    audit = Audit(tmp_path)
-    options = (*audit.options, "--initial-level", str(ORIGIN_LEVEL - 1))
-    async with (
-        running_cluster(tmp_path, 1, options=options) as cluster,
-        grpc.aio.insecure_channel(cluster.endpoints) as channel,
-    ):
-        put = channel.unary_unary("/kvorum.v1.Store/Put")
-        await put(api.PutRequest(key=b"team/1").SerializeToString())
-        assert "via" not in await audit.line(act="put")
-        await raise_level(cluster, ORIGIN_LEVEL)
-        await put(api.PutRequest(key=b"team/2").SerializeToString())
-        assert "via" in await audit.line(about=str({"key": "team/2"}))
 
 
 async def test_origin_from_a_client_is_ignored(tmp_path: Path) -> None:

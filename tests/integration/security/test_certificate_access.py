@@ -172,13 +172,6 @@ async def test_revoke_command_guards_certificates_in_use_and_can_undo(
     assert "is not revoked" in (await kvorum(own, *undo))[1]
 
 
-async def test_revocation_below_level_5_is_rejected(tmp_path: Path) -> None:
-    options = ("--initial-level", "4")
-    async with guarded_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as root:
-        with pytest.raises(InvalidRequest, match="requires feature level 5"):
-            await root.revoke_certificate("01")
-
-
 @pytest.mark.parametrize("options", [(), ("--without-users",)], ids=["users", "without-users"])
 async def test_revocation_survives_restart_verify_and_restore(
     options: tuple[str, ...], single: GuardedCluster, tmp_path: Path

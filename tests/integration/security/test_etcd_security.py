@@ -560,9 +560,8 @@ async def test_expired_token_ends_streams_so_that_clients_resume_them(tmp_path: 
         assert await failure(stub.Range(read, metadata=metadata)) == INVALID_TOKEN
 
 
-@pytest.mark.parametrize("level", [5, 6])
-async def test_token_of_authenticate_expires_only_if_unused(tmp_path, level):
-    async with tls_node(tmp_path, initial_level=level, token_lifetime_ms=5000) as (node, kv, stub):
+async def test_token_of_authenticate_expires_only_if_unused(tmp_path):
+    async with tls_node(tmp_path, token_lifetime_ms=5000) as (node, kv, stub):
         await stub.AuthEnable(pb.AuthEnableRequest())
         access, login = (
             node.core.manager.access,
@@ -582,7 +581,7 @@ async def test_token_of_authenticate_expires_only_if_unused(tmp_path, level):
         await kv.put("k", "v")
         assert (await streams[0].read()).events
         read = stub.Range(pb.RangeRequest(key=b"k"), metadata=used)
-        assert (await read.code()).name == ("OK" if level == 6 else "UNAUTHENTICATED")
+        assert (await read.code()).name == "OK"
         await kv.set_password("root", "new")
         for stream in streams:
             assert (await failure(stream.read()))[0] == "UNAVAILABLE"

@@ -133,7 +133,7 @@ async def test_waiter_without_access_leaves_the_queue(tmp_path, kind):
 
 @pytest.mark.parametrize("kind", ["password", "signing key", "user", "capability", "expiry"])
 async def test_running_backup_ends_at_a_revocation_but_not_at_token_expiry(tmp_path, kind):
-    request = BackupRequest(group=1).SerializeToString()
+    request = BackupRequest(group=1, can_confirm=True).SerializeToString()
     async with (
         logged_in(tmp_path, backup_slice_rows=1) as (node, kv, stub, metadata),
         connected(node.config.listen, ca=node.config.tls_ca, window=0) as client,

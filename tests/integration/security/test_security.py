@@ -42,7 +42,7 @@ REQUESTS = {
     "Cluster/TransferLeadership": TransferRequest(group=1),
     "Cluster/CompareStates": CompareRequest(),
     "Cluster/Reclaim": ReclaimRequest(),
-    "Cluster/Backup": BackupRequest(group=1),
+    "Cluster/Backup": BackupRequest(group=1, can_confirm=True),
     "Auth/Login": LoginRequest(user="nothing", password=PASSWORD),
     "Auth/WhoAmI": WhoAmIRequest(),
     "Peer/Relay": RelayedCall(method="KV/Session", user="root"),

@@ -16,8 +16,6 @@ from tests.kit.cluster import Cluster
 
 pytestmark = pytest.mark.timeout(300)
 
-OLD = RELEASES[6]
-"""The first release in which writes wait for admission outside the leader's log."""
 
 ALLOWED_COUNTS = {"confirmed": {1}, "no effect": {0}, "unknown": {0, 1}, "cancelled": {0, 1}}
 
@@ -41,7 +39,7 @@ async def run_bursts(loads: list[LoadProcess]) -> dict[str, str]:
 async def test_mixed_releases_under_bulk_load_with_timeouts_apply_writes_exactly_once(
     leaders: tuple[int, int], tmp_path: Path
 ) -> None:
-    old = installed(OLD)
+    old = installed(RELEASES[-1])
     cluster = Cluster(tmp_path, options=[*PATIENT, "--session-window", str(SESSION_WINDOW)])
     cluster.nodes[0].modules = old
     # The first leader has a follower of each release.
@@ -55,7 +53,7 @@ async def test_mixed_releases_under_bulk_load_with_timeouts_apply_writes_exactly
             load_process(bulk_load, old, cluster.endpoints, "old") as old_load,
             load_process(bulk_load, None, cluster.endpoints, "new") as new_load,
         ):
-            versions = [OLD.version, kvorum.__version__]
+            versions = [RELEASES[-1].version, kvorum.__version__]
             assert [await old_load.line(), await new_load.line()] == versions
             for index in leaders:
                 node = cluster.nodes[index]

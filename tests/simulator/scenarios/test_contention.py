@@ -11,13 +11,10 @@ from itertools import pairwise
 import pytest
 
 from kvorum import Conflict, DeadlineExceeded, Locked, OutOfBounds
-from kvorum._io.transaction_ids import new_identity
-from kvorum._transactions.coordinator import may_be_prepared
 from kvorum._transactions.reservation import Reservation
-from kvorum._transactions.round import send_round
-from kvorum_proto.command_pb2 import Prepare, Submission, TransactionPart
+from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_server.config import Config
-from tests.simulator.scenarios.process_cluster import quiet_cluster, run_processes
+from tests.simulator.scenarios.process_cluster import run_processes
 from tests.simulator.world.scheduler import MILLISECOND
 
 LAN = {"nodes": 3, "replicas": 3, "config": Config(), "encode_frames": 0.0}
@@ -89,9 +86,8 @@ def test_cancelled_transaction_releases_its_reservation():
     run_processes(program, **LAN)
 
 
-@pytest.mark.parametrize("level", [4, 5])
 @pytest.mark.parametrize("method", ["run_transaction", "update"])
-def test_retry_near_deadline_fails_with_a_definite_error(level, method):
+def test_retry_near_deadline_fails_with_a_definite_error(method):
     """The deadline must never interrupt the last commit, which would raise UnknownOutcome."""
 
     async def program(process):
@@ -115,59 +111,22 @@ def test_retry_near_deadline_fails_with_a_definite_error(level, method):
                     with pytest.raises(Conflict):
                         await kv.run_transaction(overtaken, timeout=timeout)
 
-    run_processes(program, **{**LAN, "config": Config(initial_level=level), "delay_min": 10_000})
+    run_processes(program, **{**LAN, "config": Config(), "delay_min": 10_000})
 
 
-def test_retried_prepare_rejected_at_admission_is_reported_as_maybe_prepared():
-    """A resent prepare request is rejected although the original request has locked the key.
-
-    The response to the original is lost. A scan then waits for the key, so the leader rejects the
-    resent request. This happens only in clusters below feature level 5.
-    """
-    with quiet_cluster(partitions=2, config=Config(initial_level=4)) as setup:
-
-        async def program(process):
-            async with process.client() as kv:
-                await kv.put("k", "opens the session")
-                group = (await kv.partition_of("k")).group
-                identity = await new_identity(kv._caller, 3 - group, process.loop.time() + 1)
-                part = TransactionPart()
-                part.writes.add().put.key = b"k"
-                prepare = Submission(prepare=Prepare(transaction=identity, part=part))
-                (node,) = setup.cluster.members
-                setup.cluster.network.clog(node.number, process.endpoint)
-                responses = asyncio.create_task(send_round(kv._caller, {group: prepare}, 5.0))
-                await asyncio.sleep(0.05)
-                setup.enter(scan).start()
-                await asyncio.sleep(0.1)
-                for stream in list(process._streams.values()):
-                    stream._break("the connection was reset")
-                setup.cluster.network.unclog(node.number, process.endpoint)
-                response = (await responses)[group]
-                assert type(response) is Locked
-                assert may_be_prepared(response)
-
-        async def scan(process):
-            async with process.client() as kv:
-                await kv.count(prefix="k")
-
-        setup.enter(program).start()
-
-
-@pytest.mark.parametrize(("level", "is_granted"), [(4, False), (5, True)])
-def test_client_reserves_keys_only_from_level_5(level, is_granted):
+def test_reservation_delays_a_plain_write():
     async def program(process):
         async with process.client() as kv:
             await kv.put("hot", "0")
             part = TransactionPart()
             part.reads.add(key=b"hot")
             reservation = Reservation(kv._caller, {1: part})
-            assert await reservation.acquire(0.5, process.loop.time() + 1) is is_granted
+            assert await reservation.acquire(0.5, process.loop.time() + 1)
             started_at = process.loop.time()
             await kv.put("hot", "1")
-            assert (process.loop.time() - started_at > 0.4) is is_granted
+            assert process.loop.time() - started_at > 0.4
 
-    run_processes(program, **{**LAN, "config": Config(initial_level=level)})
+    run_processes(program, **{**LAN, "config": Config()})
 
 
 def test_reservation_keeps_its_place_in_all_groups_while_it_waits_in_one():

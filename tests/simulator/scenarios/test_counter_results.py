@@ -19,8 +19,8 @@ def test_add_returns_its_own_sum_unless_striped(mode):
     run_client(program)
 
 
-@pytest.mark.parametrize("options", [{"level": 1}, {"level": 6}, {"sessions": False}], ids=str)
-def test_pessimistic_add_needs_no_feature_level_and_no_session(options):
+@pytest.mark.parametrize("options", [{}, {"sessions": False}], ids=str)
+def test_pessimistic_add_needs_no_session(options):
     async def program(kv):
         for name in ("a", "b", "c/d", "{e}f", "g}", "h{}"):
             counter = kv.counter(name, mode="pessimistic")
@@ -81,16 +81,6 @@ def test_out_of_bounds_names_key_value_and_bound(name):
             await ADDITIONS[name](kv)
 
     run_client(program)
-
-
-def test_out_of_bounds_at_level_6_keeps_its_stored_message():
-    async def program(kv):
-        with pytest.raises(OutOfBounds) as error:
-            await kv.increment("n", 5, minimum=0, maximum=3)
-        expected = "cannot increment the key: the result 5 is not in the range 0 to 3"
-        assert str(error.value) == expected
-
-    run_client(program, level=6)
 
 
 def test_out_of_bounds_escapes_and_shortens_key():

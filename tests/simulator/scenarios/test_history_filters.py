@@ -11,7 +11,6 @@ from kvorum._kv.timeline import Timeline
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods
-from kvorum_proto.levels import TIMELINE_LEVEL
 from kvorum_server.gateway.history_browser import (
     describe_change,
     read_change,
@@ -86,22 +85,6 @@ def test_history_since_compacted_time_is_rejected_and_names_the_archive():
         assert len(await kv.history(prefix="app/", since=times[0] + timedelta(seconds=0.5))) == 1
 
     run_client(program)
-
-
-def test_history_since_time_is_rejected_only_if_undated_changes_may_follow_it():
-    async def program(kv):
-        keys = [f"app/{number}" for number in range(12)]
-        await kv.put_many(dict.fromkeys(keys, "undated, as after a restore"))
-        await kv.raise_level(TIMELINE_LEVEL)
-        await asyncio.sleep(5)
-        await kv.get("any")  # the client learns the level
-        point = await kv.restore_point()
-        for selection in ({"prefix": "app/"}, *({"key": key} for key in keys)):
-            with pytest.raises(Compacted, match="before the retained history"):
-                await kv.history(**selection, since=point - timedelta(hours=1))
-            assert not await kv.history(**selection, since=point)
-
-    run_client(program, level=TIMELINE_LEVEL - 1)
 
 
 def test_bulk_changes_amid_other_writes_are_folded_and_undone_alone():
@@ -191,9 +174,8 @@ def test_range_delete_with_small_or_many_steps_is_one_change(partitions, folders
     run_client(program, partitions=partitions)
 
 
-@pytest.mark.parametrize("level", [7, 8])
 @pytest.mark.parametrize("partitions", [1, 4])
-def test_undo_of_range_delete_does_not_restore_another_delete_in_its_folder(level, partitions):
+def test_undo_of_range_delete_does_not_restore_another_delete_in_its_folder(partitions):
     async def program(kv):
         await kv.put_many({f"app/z{number}": "" for number in range(200)})
         await kv.put_many({f"app/a{number}": "used" for number in range(20)})
@@ -204,10 +186,9 @@ def test_undo_of_range_delete_does_not_restore_another_delete_in_its_folder(leve
         restored = [item.key async for item in kv.scan(prefix="app/")]
         assert restored == [written.key for written in change.keys]
         assert await kv.count(prefix="app/a") == 0
-        # Below level 8, each partition's step is a change of its own.
-        assert (len(restored) == 200) == (level == 8 or partitions == 1)
+        assert len(restored) == 200
 
-    run_client(program, partitions=partitions, level=level)
+    run_client(program, partitions=partitions)
 
 
 def test_preview_of_a_series_lists_every_key_that_its_undo_writes():

@@ -90,8 +90,7 @@ def test_job_with_a_lost_key_is_deleted_by_clear(state, kind):
     run_client(program, partitions=1)
 
 
-@pytest.mark.parametrize("level", [0, 4])
-def test_concurrent_consumers_fail_exactly_the_jobs_without_payloads(level):
+def test_concurrent_consumers_fail_exactly_the_jobs_without_payloads():
     async def program(kv):
         queue = kv.queue("q")
         ids = await queue.put_many(map(str, range(6)))
@@ -105,7 +104,7 @@ def test_concurrent_consumers_fail_exactly_the_jobs_without_payloads(level):
         assert failed == [(job_id, 0) for job_id in ids[1:4]]
         assert await queue.counts() == QueueCounts(0, 0, 0, 3, 0)
 
-    run_client(program, partitions=1, level=level)
+    run_client(program, partitions=1)
 
 
 def test_listing_with_lost_keys_on_several_pages_has_each_job_once():

@@ -753,9 +753,8 @@ def test_leader_job_restarts_if_an_outage_follows_a_conflict(is_fenced, crash_af
         setup.enter(program).start()
 
 
-@pytest.mark.parametrize("level", [6, 8])
 @pytest.mark.parametrize("crash_ms", [1, 10, 20])
-def test_fenced_write_is_retried_if_a_crash_sets_the_log_time_back(level, crash_ms):
+def test_fenced_write_is_retried_if_a_crash_sets_the_log_time_back(crash_ms):
     async def program(process):
         (node,) = setup.cluster.nodes
         async with process.client(timeout=30) as kv:
@@ -769,6 +768,6 @@ def test_fenced_write_is_retried_if_a_crash_sets_the_log_time_back(level, crash_
                 await asyncio.sleep(2)
             assert (await kv.get(key)).value == b"2"
 
-    config = Config(initial_level=level)
+    config = Config()
     with quiet_cluster(partitions=4, config=config, delay_min=4 * MILLISECOND) as setup:
         setup.enter(program).start()

@@ -10,7 +10,6 @@ import pytest
 from kvorum import (
     Compacted,
     DeleteRange,
-    DiskFull,
     FutureRevision,
     InvalidRequest,
     SeveralPartitions,
@@ -19,7 +18,6 @@ from kvorum._io.transaction_ids import new_identity
 from kvorum._operations import RESERVED, RecipeKey
 from kvorum._transactions.coordinator import Coordinator
 from kvorum._transactions.round import send_round
-from kvorum._transactions.spanning import DELETED_KEYS_MAX
 from kvorum._undo import review as revert_review
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum_cli.commands.importing import Spool, Writer
@@ -27,7 +25,6 @@ from kvorum_cli.commands.key_files import FileEntry
 from kvorum_cli.commands.kv import _delete_range
 from kvorum_cli.commands.undo_hint import UndoHint
 from kvorum_proto.command_pb2 import TransactionPart
-from kvorum_proto.levels import TIMELINE_LEVEL
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 from tests.simulator.scenarios.process_cluster import (
     QUIET_CONFIG,
@@ -37,18 +34,16 @@ from tests.simulator.scenarios.process_cluster import (
 )
 
 
-@pytest.mark.parametrize("level", [5, 0])
-def test_preview_shows_time_of_revision_that_wrote_another_key(level):
+def test_preview_shows_time_of_revision_that_wrote_another_key():
     async def program(kv):
         for _ in range(3):
             await kv.put("other", "")
             await asyncio.sleep(3)
         for event in await kv.history("other"):
             plan = await kv.revert("key", to=event.revision, dry_run=True)
-            time = "time unknown" if level else event.time.isoformat()
-            assert plan.target == f"revision {event.revision} ({time})"
+            assert plan.target == f"revision {event.revision} ({event.time.isoformat()})"
 
-    run_client(program, partitions=1, level=level)
+    run_client(program, partitions=1)
 
 
 def test_target_inside_bulk_change_is_reported_with_its_start():
@@ -264,24 +259,3 @@ def test_restore_point_before_the_first_write_of_a_partition_reverts_a_single_ke
             assert (await kv.revert(key, to=point)).deleted == 1
 
     run_client(program)
-
-
-@pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("count", [12, DELETED_KEYS_MAX + 1])
-def test_first_delete_over_the_quota_does_not_wait_for_space_and_has_a_valid_undo_hint(count):
-    async def program(process):
-        async with process.client(timeout=60) as kv:
-            await asyncio.sleep(5)
-            await kv.put_many({f"a/{number}": "undated" for number in range(count)})
-            await kv.put("large", bytes(config.storage_quota_bytes))
-            await kv.raise_level(TIMELINE_LEVEL)
-            await asyncio.sleep(15)
-            with pytest.raises(DiskFull):
-                await kv.put("more", "", timeout=1)
-            hint = UndoHint(b"a/")
-            async with asyncio.timeout(30):
-                await _delete_range(kv, DeleteRange(prefix="a/"), None, hint)
-            assert (await kv.revert(prefix="a/", to=hint.point, dry_run=True)).restored == count
-
-    config = replace(QUIET_CONFIG, initial_level=TIMELINE_LEVEL - 1, storage_quota_bytes=1 << 20)
-    run_processes(program, partitions=4, config=config)

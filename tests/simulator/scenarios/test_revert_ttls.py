@@ -238,18 +238,6 @@ def test_released_lock_is_not_revived():
     run_client(program)
 
 
-def test_revert_below_level_8_warns_that_it_skips_ttls():
-    async def program(kv):
-        await kv.put("s/key", "", ttl=100)
-        point = await kv.restore_point(prefix="s/")
-        await kv.delete_range(prefix="s/")
-        plan = await kv.revert(prefix="s/", to=point, dry_run=True)
-        assert (plan.writes, plan.skipped) == (0, 1)
-        assert "only from feature level 8" in plan.warnings[0]
-
-    run_client(program, level=7)
-
-
 def test_explicit_with_ttl_is_rejected_for_a_backup():
     async def program(kv):
         with pytest.raises(InvalidRequest, match="omit --with-ttl"):

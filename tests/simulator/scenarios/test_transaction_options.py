@@ -3,14 +3,12 @@
 import asyncio
 import itertools
 from contextlib import suppress
-from dataclasses import replace
 
 import pytest
 
 from kvorum import JSON, InvalidRequest, LeaseLost, LeaseNotFound
 from kvorum._kv.new_jobs import AnyQueue
-from tests.simulator.scenarios.partition_keys import key_for
-from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
+from tests.simulator.scenarios.process_cluster import run_client, run_processes
 
 KEYS = list("abcdefgh")
 PROTOCOLS = pytest.mark.parametrize("protocol", ["2pc", "3pc"])
@@ -70,32 +68,6 @@ def test_merged_writes_equal_separate_transactions():
             assert await contents(kv, "merged") == await contents(kv, "separate")
 
     run_client(program)
-
-
-def test_options_fail_below_level_7():
-    async def program(kv):
-        for write in (*WRITES[:3], lambda t, key: t.enqueue(kv.queue(key), "")):
-            with pytest.raises(InvalidRequest, match="level 7"):
-                async with kv.transaction() as t:
-                    write(t, "a")
-
-    run_client(program, level=6)
-
-
-def test_idle_clients_use_a_raised_level():
-    async def program(process):
-        await asyncio.sleep(5)
-        async with process.client() as kv, process.client() as holder, process.client() as operator:
-            key = await key_for(kv, is_near=False)
-            async with holder.lock("l", ttl=600) as lock:
-                await operator.raise_level(7)
-                await asyncio.sleep(10)
-                await holder.put(key, "1", ttl=5, holding=lock)
-            async with kv.transaction() as t:
-                t.increment(key, ttl=5)
-            assert (await kv.get(key)).value == b"2"
-
-    run_processes(program, partitions=4, config=replace(QUIET_CONFIG, initial_level=6))
 
 
 @PROTOCOLS

@@ -45,8 +45,7 @@ def test_transfer_in_one_partition_costs_one_entry():
     run(program)
 
 
-@pytest.mark.parametrize("level", [6, 7])
-def test_free_job_is_taken_and_finished_with_two_entries(level):
+def test_free_job_is_taken_and_finished_with_two_entries():
     async def program(kv, entries):
         queue, costs = kv.queue("q", retry_delay=0), []
         with pytest.raises(DeadlineExceeded):
@@ -58,12 +57,12 @@ def test_free_job_is_taken_and_finished_with_two_entries(level):
             costs.append(entries() - before)
         assert costs == [3, 2, 2, 2], "only the first take after a wait registers"
 
-    run(program, initial_level=level)
+    run(program)
 
 
 @pytest.mark.parametrize(
     ("config", "direct"),
-    [({}, CANDIDATES), ({"initial_level": 6}, 1), ({"transaction_depth_max": 1}, 0)],
+    [({}, CANDIDATES), ({"transaction_depth_max": 1}, 0)],
 )
 def test_concurrent_consumers_get_jobs_in_order_and_only_the_excess_registers(config, direct):
     async def program(kv, _):

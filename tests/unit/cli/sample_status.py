@@ -23,7 +23,7 @@ DATA = replace(
 ALL = Partition(1, 0, (1 << 64) - 1, "127.0.0.1:7400", ("127.0.0.1:7400", "127.0.0.1:7401"))
 NODE = NodeStatus(
     endpoint="127.0.0.1:7400", cluster_id=bytes.fromhex("c1f300aabbccddee11223344556677aa"),
-    identity=1, name="n1", version="0.1.0", protocol="raft", level=1, groups=(CATALOG, DATA),
+    identity=1, name="n1", version="0.1.0", protocol="raft", level=8, groups=(CATALOG, DATA),
     members=(), disk_bytes=1_200_000, disk_free_bytes=10**12, resident_bytes=10**8,
     uptime_seconds=1.5, loop_lag_ms=0.2, alarms=(), partitions=(ALL,),
 )  # fmt: skip

@@ -9,11 +9,11 @@ from kvorum_cli.commands.cluster import level_hint
 @pytest.mark.parametrize(
     ("level", "supported", "hint"),
     [
-        (1, (1, 1, 1), ""),
-        (2, (2, 2, 2), ""),
-        (1, (2, 2, 2), "; every member supports 2: 'kvorum cluster level 2' raises it"),
-        (1, (1, 2, 1), "; 2 is possible when these are upgraded: n1, n3"),
-        (1, (2, 3, 1), "; 3 is possible when these are upgraded: n1, n3"),
+        (8, (8, 8, 8), ""),
+        (9, (9, 9, 9), ""),
+        (8, (9, 9, 9), "; every member supports 9: 'kvorum cluster level 9' raises it"),
+        (8, (8, 9, 8), "; 9 is possible when these are upgraded: n1, n3"),
+        (8, (9, 10, 8), "; 10 is possible when these are upgraded: n1, n3"),
     ],
 )
 def test_level_hint_shows_next_possible_level(

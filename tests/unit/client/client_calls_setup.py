@@ -14,6 +14,7 @@ from kvorum_proto.kv_pb2 import (
     ServerFrame,
     ServerHello,
 )
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
@@ -34,6 +35,7 @@ from tests.unit.server.multigroup.manager_setup import encoded
 
 CLUSTER = b"c" * 16
 HELLO = ServerHello(
+    level=FEATURE_LEVEL,
     wire_version=WIRE_VERSION,
     cluster_id=CLUSTER,
     member=11,

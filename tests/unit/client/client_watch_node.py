@@ -24,6 +24,7 @@ from kvorum_proto.kv_pb2 import (
     WatchFrame,
     WatchProgress,
 )
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.stream import StreamBroken
 
 GROUPS = (1, 2)
@@ -71,6 +72,7 @@ class Node:
     def __init__(self, partitions: int = 1) -> None:
         step = (1 << 64) // partitions
         self.hello = ServerHello(
+            level=FEATURE_LEVEL,
             cluster_id=b"c",
             table=PartitionTable(
                 version=1,

@@ -21,6 +21,7 @@ from kvorum_proto.kv_pb2 import (
     ServerFrame,
     ServerHello,
 )
+from kvorum_proto.levels import FEATURE_LEVEL
 
 NODES = ("n1:1", "n2:1", "n3:1")
 GROUP = 1
@@ -108,7 +109,12 @@ class Setup:
             catalog_index=self.catalog_index,
         )
         return ServerHello(
-            wire_version=1, cluster_id=cluster, table=table, addresses=NODES, address=address
+            level=FEATURE_LEVEL,
+            wire_version=1,
+            cluster_id=cluster,
+            table=table,
+            addresses=NODES,
+            address=address,
         )
 
     def put(self, key: str = "k", timeout: float = 5.0) -> Outcome:

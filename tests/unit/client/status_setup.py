@@ -19,7 +19,7 @@ def node(identity: int, **fields: object) -> NodeStatus:
     members = tuple(PeerStatus(one, f"n{one}", f"h{one}:7400", True) for one in (1, 2, 3))
     status = NodeStatus(
         endpoint=f"h{identity}:7400", cluster_id=b"c", identity=identity, name=f"n{identity}",
-        version="1.0", protocol="raft", level=1, groups=(group(0, role), group(1, role)),
+        version="1.0", protocol="raft", level=8, groups=(group(0, role), group(1, role)),
         members=members, disk_bytes=0, disk_free_bytes=1 << 40, resident_bytes=0,
         uptime_seconds=1.0, loop_lag_ms=1.0, alarms=(),
     )  # fmt: skip

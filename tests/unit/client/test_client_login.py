@@ -11,7 +11,7 @@ from kvorum._cluster import users
 from kvorum._io import login as module
 from kvorum._io.channel import UNAUTHENTICATED
 from kvorum._io.login import LoggedIn, Login, login_of
-from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
+from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIResponse
 from kvorum_proto.credentials.user_claim import claim_of
 from kvorum_proto.net.tls import TLS_REQUIRED
 from kvorum_proto.wire.stream import StreamBroken
@@ -24,6 +24,7 @@ class Node:
         self.logins = 0
         self.seconds = 3600
         self.password = "correct horse"
+        self.is_auth_enabled = True
 
     async def dial(self, address: str, method: str, token: str = "") -> "FakeStream":
         assert address == "n1:7400"
@@ -42,6 +43,8 @@ class FakeStream:
 
     async def read(self) -> bytes:
         node = self.node
+        if self.method == "Auth/WhoAmI":
+            return WhoAmIResponse(auth_enabled=node.is_auth_enabled).SerializeToString()
         if self.method == "Auth/Login":
             if LoginRequest.FromString(self.request).password != node.password:
                 raise StreamBroken("no user of this name has this password", UNAUTHENTICATED)
@@ -163,10 +166,9 @@ class Nodes(Node):
             raise StreamBroken("refused the connection")
         if address == "strict":
             raise StreamBroken(TLS_REQUIRED, UNAUTHENTICATED)
-        if address == "disabled":
-            raise StreamBroken("no login is needed", "FAILED_PRECONDITION")
-        if address == "old":
-            raise StreamBroken("no method", "UNIMPLEMENTED")
+        if address in ("disabled", "plaintext") and method == "Auth/Login":
+            raise StreamBroken("the login was rejected", "FAILED_PRECONDITION")
+        self.is_auth_enabled = address != "disabled"
         if address == "hanging":
             await asyncio.Event().wait()
         return FakeStream(self, method, token)
@@ -216,10 +218,11 @@ async def test_slow_logins_at_one_address_are_limited(
     assert nodes.dialled == ["hanging"] * logins_max + ["n2"]
 
 
-async def test_claim_is_sent_only_to_nodes_that_accept_one() -> None:
-    tokens = await Nodes().tokens(Login("ann", "correct horse"), "disabled", "old")
-    assert tokens == [claim_of("ann"), ""]
-    assert await Nodes().tokens(Login("ann"), "old") == [""]
+async def test_claim_is_sent_only_without_a_password_or_with_auth_disabled() -> None:
+    login = Login("ann", "correct horse")
+    assert await Nodes().tokens(login, "disabled") == [claim_of("ann")]
+    assert await Nodes().tokens(login, "plaintext") == ["the login was rejected"]
+    assert await Nodes().tokens(Login("ann"), "n1") == [claim_of("ann")]
 
 
 async def test_token_rejected_on_several_streams_is_retried_on_all() -> None:

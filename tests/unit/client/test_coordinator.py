@@ -159,10 +159,9 @@ def test_lost_decision_is_resolved(groups: Groups, arrived: bool) -> None:
     assert groups.values() == ([b"1", b"2"] if arrived else [None, None])
 
 
-@pytest.mark.parametrize("level", [1, 2])
 @pytest.mark.parametrize("arrived", [False, True])
 def test_decision_retried_after_retention_has_unknown_outcome(
-    groups: Groups, arrived: bool, level: int
+    groups: Groups, arrived: bool
 ) -> None:
     """A suspended client resends its decision after the outcome may have been deleted."""
     groups.round()
@@ -171,15 +170,12 @@ def test_decision_retried_after_retention_has_unknown_outcome(
         groups.send(group, decide)
         run_group_requests(groups.groups[PRIMARY], groups.groups[OTHER], 0)
     primary = groups.groups[PRIMARY]
-    primary.level = level
     primary.stamp = IDENTITY.not_after + CONFIG.transaction_outcome_retention_ms + FORGET_STEP_MS
     forget = primary.machine.maintenance(primary.stamp)
     assert bool(forget) == arrived
     if forget:
         primary.apply(*forget)
     groups.coordinator.answered({group: LOST})
-    if level == 1:
-        groups.round()  # At level 1 the primary must report "aborted".
     with pytest.raises(UnknownOutcome, match=text_of(IDENTITY)):
         groups.round()
     run_group_requests(groups.groups[OTHER], primary, groups.groups[OTHER].stamp + 1000)
@@ -239,15 +235,3 @@ def test_transaction_id_round_trips_through_text() -> None:
     for text in ("", "t", "00-1-2", "-1--2", f"{text_of(IDENTITY)}-1"):
         with pytest.raises(InvalidRequest, match="not the id"):
             identity_of(text)
-
-
-def test_abort_reaches_group_whose_retried_prepare_was_rejected_as_locked():
-    groups = Groups()
-    groups.send(OTHER, groups.coordinator.messages()[OTHER])  # the response is lost
-    rejection = Locked("a reader is waiting")
-    rejection._may_be_prepared = True
-    with pytest.raises(Locked):
-        groups.coordinator.answered({OTHER: rejection})
-    groups.send_last_message()
-    assert groups.values() == [None, None]
-    assert groups.is_free()

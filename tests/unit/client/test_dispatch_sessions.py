@@ -221,21 +221,14 @@ def test_full_session_with_other_copy_in_flight_has_unknown_outcome() -> None:
     assert isinstance(error_of(outcome), UnknownOutcome)
 
 
-@pytest.mark.parametrize(
-    "message",
-    [
-        "the session's unacknowledged results have reached session_bytes_max",
-        "the session stores too many bytes; acknowledge answers first",
-    ],
-    ids=["current", "0.2.0"],
-)
-def test_write_rejected_by_full_session_is_retried_with_new_acknowledgement(message: str) -> None:
+def test_write_rejected_by_full_session_is_retried_with_new_acknowledgement() -> None:
     setup = Setup()
     setup.put("a")
     outcome = setup.put("b")
     first, second = setup.start()
     setup.answer(first, done())
-    setup.answer(second, wire.Result(error=wire.Error(code=wire.LIMIT_EXCEEDED, message=message)))
+    error = wire.Error(code=wire.LIMIT_EXCEEDED, rule="session_bytes_max")
+    setup.answer(second, wire.Result(error=error))
     (retry,) = setup.pass_time(0.1)
     assert (submission_of(retry).sequence, submission_of(retry).acknowledged_below) == (3, 3)
     setup.answer(retry, done())

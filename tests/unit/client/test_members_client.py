@@ -2,8 +2,7 @@
 
 import pytest
 
-from kvorum import AsyncClient, ExpectedMember, InvalidRequest, Member, Membership, Unavailable
-from kvorum._cluster.members import _check_cancellable
+from kvorum import AsyncClient, InvalidRequest, Unavailable
 from tests.kit.cluster import UNREACHABLE
 
 
@@ -35,11 +34,3 @@ async def test_member_change_without_cluster_raises_unavailable() -> None:
                 await change
         with pytest.raises(Unavailable):
             await kv.membership()
-
-
-def test_cancelling_a_replacement_of_the_same_name_at_level_1_is_rejected() -> None:
-    expected = (ExpectedMember("n1", "a:1", replaces="n1"), ExpectedMember("n2", "a:2"))
-    membership = Membership((Member(1, "n1", "a:1"),), expected, (), level=1)
-    _check_cancellable(membership, "n2")
-    with pytest.raises(InvalidRequest, match="requires feature level 2"):
-        _check_cancellable(membership, "n1")  # the catalog would remove the member too

@@ -11,7 +11,6 @@ import pytest
 import kvorum
 from kvorum import AsyncClient, Client, Compacted, Conflict, Field, Item, KvorumError, Put, Txn
 from kvorum._errors import from_wire
-from kvorum._pickling import accept_older_pickles
 from kvorum._types import keys, membership, status
 from kvorum_proto import command_pb2 as wire
 
@@ -53,18 +52,6 @@ def test_value_copy_is_equal(kind: Any) -> None:
 @pytest.mark.parametrize("kind", [keys.Item, membership.Member, status.NodeStatus])
 def test_pickle_names_the_public_module(kind: type) -> None:
     assert pickle.dumps(kind, protocol=0).startswith(f"ckvorum\n{kind.__name__}\n".encode())
-
-
-def test_state_with_fewer_fields_gets_the_defaults() -> None:
-    @dataclasses.dataclass(frozen=True, slots=True)
-    class Result:
-        old: int
-        new: str = "default"
-
-    accept_older_pickles(Result)
-    loaded: Any = object.__new__(Result)
-    loaded.__setstate__([7])
-    assert loaded == Result(7, "default")
 
 
 def test_txn_copy_keeps_compares_and_operations() -> None:

@@ -3,7 +3,15 @@
 import inspect
 from dataclasses import replace
 
-from kvorum import Activity, AsyncClient, ClusterStatus, NodeStatus, Problem, problems_of
+from kvorum import (
+    Activity,
+    ArchiveStatus,
+    AsyncClient,
+    ClusterStatus,
+    NodeStatus,
+    Problem,
+    problems_of,
+)
 from kvorum._cluster.risks import BACKUP_DAYS_MAX, DAY_SECONDS, risks_of
 from tests.unit.client.status_setup import group, node
 
@@ -25,9 +33,8 @@ def messages_of(*nodes: NodeStatus) -> list[str]:
     return [f"{problem.severity}: {problem.text}" for problem in found]
 
 
-def test_healthy_nodes_and_old_releases_have_no_risks() -> None:
+def test_healthy_nodes_have_no_risks() -> None:
     assert messages_of(healthy(1), healthy(2)) == []
-    assert messages_of(healthy(1), replace(node(2), election_timeout_ms=0)) == []
 
 
 def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
@@ -130,15 +137,14 @@ def test_backup_age_is_that_of_oldest_partition_backup() -> None:
     )
 
 
-def test_backup_age_with_unreachable_node_is_known_only_from_level_5() -> None:
+def test_backup_age_with_unreachable_node_is_known() -> None:
     def severities(status: NodeStatus) -> list[str]:
         cluster = ClusterStatus((status,), (("n2:7400", "connection refused"),))
         return [problem.severity for problem in risks_of(cluster, NOW)]
 
     never_backed_up = (group(1, "leader"),)
-    assert severities(healthy(1, level=4)) == []
-    assert severities(healthy(1, level=4, groups=never_backed_up)) == ["note"]
-    assert severities(healthy(1, level=5, groups=never_backed_up)) == ["warning"]
+    assert severities(healthy(1)) == []
+    assert severities(healthy(1, groups=never_backed_up)) == ["warning"]
 
 
 def test_different_etcd_tags_are_reported_unless_the_release_has_none() -> None:
@@ -151,14 +157,15 @@ def test_archive_replaces_the_warning_about_backup_age() -> None:
     groups = (group(0, "leader"), group(1, "leader"))
     (risk,) = risks_of(ClusterStatus((healthy(1, groups=groups),), ()), NOW)
     assert "backup follow" in risk.remedy
-    assert messages_of(healthy(1, groups=groups, archive_lag_seconds=0.0)) == []
+    assert messages_of(healthy(1, groups=groups, archives=(ArchiveStatus("", 0.0, 10),))) == []
 
 
 def test_archive_lag_in_newest_catalog_is_a_problem_well_beyond_the_interval() -> None:
     def is_reported(lag: float | None, interval: float) -> bool:
         groups = (replace(group(0, "follower"), applied=0),)
-        stale = healthy(1, groups=groups, archive_lag_seconds=1e6)
-        newest = healthy(2, archive_lag_seconds=lag, archive_interval_seconds=interval)
+        stale = healthy(1, groups=groups, archives=(ArchiveStatus("", 1e6, 10),))
+        archives = () if lag is None else (ArchiveStatus("", lag, interval),)
+        newest = healthy(2, archives=archives)
         found = problems_of(ClusterStatus((stale, newest), ()))
         return any("backup unfollow" in problem.remedy for problem in found)
 

@@ -14,7 +14,6 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.recipe import untagged
 from kvorum._types import Bytes, Duration, Item
 from kvorum_proto.command_pb2 import CommandBatch, Query, TimeResult
-from kvorum_proto.levels import BREAK_AUDIT_LEVEL, TIMELINE_LEVEL
 
 KINDS = ("election", "lock", "read_write_lock", "semaphore")
 AGE_PRECISION_US = 500_000
@@ -98,15 +97,7 @@ async def list_locks(
     client: RecipeClient, name: Bytes | None, timeout: Duration | None
 ) -> tuple[LockInfo, ...]:
     """Implement `AsyncClient.locks`."""
-    try:
-        found = await _read(client, name, timeout)
-    except PermissionDenied as error:
-        if name is not None:
-            raise
-        # Nodes before release 0.6 list locks only for a user that may read all keys.
-        raise PermissionDenied(f"{error}; give the name of a lock that you may read") from None
-    if not client.caller.supports(TIMELINE_LEVEL):
-        return tuple(found.values())
+    found = await _read(client, name, timeout)
     ages = _Ages(client, timeout)
     return tuple([await ages.dated(key, info) for key, info in found.items()])
 
@@ -173,8 +164,7 @@ async def break_hold(
     batch = CommandBatch()
     revoke = batch.submissions.add().lease_revoke
     revoke.lease = info.lease
-    if caller.supports(BREAK_AUDIT_LEVEL):
-        revoke.holder = key
+    revoke.holder = key
     group = (await caller.table("break_lock", timeout)).group_of(key)
     try:
         result = await caller.command(caller.dispatcher.route(group), batch, LEASE_REVOKE, timeout)

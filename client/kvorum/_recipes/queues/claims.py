@@ -35,7 +35,6 @@ from kvorum._recipes.queues.schedule import FIRST_READ_SHARE
 from kvorum._recipes.queues.timer import TakeTimer
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
-from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
 
 T = TypeVar("T")
 
@@ -114,8 +113,7 @@ class Claims:
             return None
         # A consumer that registers from now on is behind this one, so the claim ignores it.
         lease = client.leases.new_id()
-        may_chain = client.caller.supports(CLAIM_CHAIN_LEVEL)
-        candidates = jobs[:CANDIDATES] if may_chain else jobs[:1]
+        candidates = jobs[:CANDIDATES]
         undo = partial(self._withdraw, candidates, lease)
 
         def send(worker: bytes, decoder: _Decoder) -> Awaitable[Granted]:

@@ -26,7 +26,6 @@ from kvorum._recipes.queues.timer import TakeTimer
 from kvorum._recipes.stop import Stop
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Compare, TxnResult
-from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
 
 PAUSE_MS_MAX = 600_000
 """The pause between deliveries doubles up to this value, unless `retry_delay` is longer."""
@@ -86,8 +85,6 @@ class Deliveries:
         seconds = None if timeout is None else as_timeout(timeout)
         timer = TakeTimer(seconds, caller.seconds(None), stop)
         async with timer.running(f"no job arrived in {self.name}"):
-            if policy.is_set:
-                await check_level(self.client, "retry_delay and deliveries_max", "take", None)
             while True:
                 taken = await self._claims.claim(timer)
                 if taken is None:  # the lease was lost, so register again
@@ -196,17 +193,6 @@ class Deliveries:
         if response.succeeded:
             self.client.leases.forget(kept_lease)
         return response.succeeded
-
-
-async def check_level(
-    client: RecipeClient, features: str, request: str, timeout: Duration | None
-) -> None:
-    """Raise `InvalidRequest` if the cluster cannot have delayed and failed jobs yet.
-
-    `features` and `request` name the options and the call in error messages.
-    """
-    await client.caller.table(request, timeout)
-    client.caller.require(RETRYING_QUEUES_LEVEL, f"using {features}")
 
 
 def _is_cancellation(error: BaseException) -> bool:

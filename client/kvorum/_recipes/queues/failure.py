@@ -1,8 +1,7 @@
 """The record of a job's last failure, which a delayed or failed job stores (see `queues.keys`).
 
-The record is the text of the error, and a last line with the time and the worker. That line is
-readable text, because release 0.6 shows the whole record as the error. A separate key would be left
-behind when that release removes the job.
+The record is the text of the error, and a last line with the time and the worker. Records that
+release 0.6 has stored lack that line.
 """
 
 import re

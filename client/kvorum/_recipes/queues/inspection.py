@@ -4,7 +4,7 @@ These reads do not wait for transactions. Otherwise a consumer that dies during 
 block them, and a waiting read would in turn delay the commits of the other consumers.
 
 Ages come from the history, which has the time of each revision on the leader's clock. They
-therefore cost no write, and are known for the jobs of older releases too.
+therefore cost no write.
 """
 
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -22,7 +22,6 @@ from kvorum._recipes.queues.info import JobInfo, JobState, QueueCounts, QueueInf
 from kvorum._recipes.queues.keys import DIGITS, Keys, digits_of
 from kvorum._types import Duration, Item, ScanResult
 from kvorum_proto.command_pb2 import HistoryQuery, Query, Range, TimeQuery, TimeResult
-from kvorum_proto.levels import TIMELINE_LEVEL
 
 T = TypeVar("T")
 
@@ -90,8 +89,6 @@ class Inspection:
             for prefix, limit in ((keys.job, OLDEST_CANDIDATES), (keys.later, 1))
         )
         clock = await self._clock()
-        if clock is None:
-            return Age()
         ages = []
         if line.items:
             ages += await self._ages([min(line.items, key=attrgetter("mod_revision"))], clock)
@@ -101,10 +98,8 @@ class Inspection:
                 ages.append(Age(overdue))
         return max(ages, key=lambda age: age.seconds or 0, default=Age())
 
-    async def _clock(self) -> TimeResult | None:
-        """Return the current time and the start of the history, or None if nodes keep no times."""
-        if not self.client.caller.supports(TIMELINE_LEVEL):
-            return None
+    async def _clock(self) -> TimeResult:
+        """Return the current time and the start of the history."""
         # A time before the history returns the history's bounds.
         (clock,) = await self._query([Query(time=TimeQuery(key=self.keys.job, time_us=1))], TIME)
         return clock
@@ -223,8 +218,8 @@ class Inspection:
             for job, info in described.items()
             if info.state == "running" and (claim := found[job].claim)
         }
-        if claims and (clock := await self._clock()):
-            ages = await self._ages(list(claims.values()), clock)
+        if claims:
+            ages = await self._ages(list(claims.values()), await self._clock())
             for job, age in zip(claims, ages, strict=True):
                 described[job] = replace(described[job], age=age.seconds, is_older=age.is_older)
         return list(described.values())

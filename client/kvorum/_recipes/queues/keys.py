@@ -16,8 +16,7 @@ kinds of keys are attached to the consumer's lease, and are deleted if the consu
 Each job has a payload and one *state key*: `line/job/`, `line_delayed/` or `failed/`. The salvage
 of a corrupt state can lose any key, so one key of a job does not imply that the others exist.
 
-A job in the line has only the keys that it had in release 0.5, so a consumer of that release can
-finish the job. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
+Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
 """
 
 from collections.abc import Iterable

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
-from kvorum._errors import InvalidRequest, PermissionDenied
+from kvorum._errors import InvalidRequest
 from kvorum._io.caller import first_error
 from kvorum._kv.browsing import Listing
 from kvorum._operations import RecipeKey, prefix_end
@@ -25,11 +25,7 @@ async def list_queues(
     """Implement `AsyncClient.queues`."""
     if limit < 0:
         raise InvalidRequest(f"limit must be at least 0, not {limit}; 0 means no limit")
-    try:
-        prefixes = await _prefixes(client, timeout)
-    except PermissionDenied as error:
-        # Nodes before release 0.7 list queues only for a user that may read all keys.
-        raise PermissionDenied(f"{error}; inspect a queue that you may read by its name") from None
+    prefixes = await _prefixes(client, timeout)
     names = sorted(prefixes)[: limit or None]
     queues: list[QueueInfo] = []
     for first in range(0, len(names), CONCURRENT_QUEUES):

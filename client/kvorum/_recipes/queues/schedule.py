@@ -37,7 +37,7 @@ TURN_SECONDS = 0.2
 """The time that a consumer has to move a due job before the next consumer checks."""
 STANDBY_SECONDS = 10.0
 """The time between the checks of a client that is not among the first `WATCHERS`. The consumers
-ahead may all run release 0.5, which does not move jobs.
+ahead may all hang while their leases are still renewed.
 """
 SLEEP_SECONDS_MAX = 30.0
 """The longest sleep until a due time, because the leader's clock may be corrected at any time."""

@@ -45,11 +45,10 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
   const actions = element("p", { class: "buttons" });
   const outcome = element("div", { role: "status" });
 
-  async function undo({ count, deleted, folders, restores_ttls: restoresTtls }) {
+  async function undo({ count, deleted, folders }) {
     const scope = folders.length > 1 ? " in several folders" : "";
     const effect = count === deleted ? "The deleted keys are restored." : "Changed and deleted keys get their earlier values. Created keys are deleted.";
-    const ttls = restoresTtls ? "Keys that had a TTL get their remaining time, unless they would have expired."
-      : "Keys that had a TTL are not restored, because the cluster is below feature level 8.";
+    const ttls = "Keys that had a TTL get their remaining time, unless they would have expired.";
     if (!await confirmed(`Undo the change of ${counted(count, "key")}${scope}?`, "Undo",
       element("p", {}, `${effect} ${ttls} Keys that were written again, left a lease, or were created with a TTL are skipped.`))) return;
     actions.hidden = true;

@@ -14,9 +14,7 @@ export const link = (view, parameters, ...children) =>
 export function currentView() {
   const fragment = location.hash.slice(1);
   const [, view, query] = fragment.match(/^\/(cluster|change|keys?|locks|elections|queues|leases)(?:\?(.*))?$/) ?? [];
-  if (view) return [view, Object.fromEntries(new URLSearchParams(query))];
-  // Bookmarks from release 0.2 consist of a key prefix.
-  return fragment ? ["keys", Object.fromEntries(new URLSearchParams(`prefix=${fragment}`))] : ["cluster", {}];
+  return view ? [view, Object.fromEntries(new URLSearchParams(query))] : ["cluster", {}];
 }
 
 /** Return the paging links of a listing. `next` is the `after` parameter of the next page, or null. */

@@ -60,7 +60,7 @@ async def fail(queue):
 
 
 async def test_every_job_ends_once_although_workers_and_leaders_die(tmp_path):
-    old_modules = await asyncio.to_thread(installed, RELEASES[4])
+    old_modules = await asyncio.to_thread(installed, RELEASES[-1])
     code = WORKER.format(path=retried_work.__file__)
     ledger, generator = retried_work.Ledger(), random.Random(1)
     options = ("--partitions", "4")
@@ -76,7 +76,7 @@ async def test_every_job_ends_once_although_workers_and_leaders_die(tmp_path):
         with ExitStack() as stack:
             old = stack.enter_context(Program(cluster, OLD_WORKER, modules=old_modules))
             killed, paused, _ = (stack.enter_context(Program(cluster, code)) for _ in range(3))
-            assert await until_working(old) == "0.5.0"
+            assert await until_working(old) == RELEASES[-1].version
             for _ in range(20):
                 await ledger.order(kv, generator)
             await until_working(killed)

@@ -31,7 +31,6 @@ from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 
 BOTH = pytest.mark.parametrize("is_near", [True, False], ids=["same partition", "another"])
-LEVELS = pytest.mark.parametrize("level", [1, 6, 7])
 
 
 async def break_lock(kv, lock):
@@ -66,8 +65,6 @@ WRITES = [
     lambda kv, key, held: put_with_retries(kv.typed(JSON), key, held),
     put_in_block,
     put_with_retries,
-]
-LEVEL_7_WRITES = [
     lambda kv, key, held: kv.put(key, "2", ttl=60, holding=held),
     lambda kv, key, held: kv.increment(key, ttl=60, holding=held),
     lambda kv, key, held: kv.compare_and_set(key, "2", expected="1", holding=held),
@@ -78,11 +75,10 @@ LEVEL_7_WRITES = [
 
 
 @BOTH
-@LEVELS
-def test_write_applies_only_while_held(is_near, level):
+def test_write_applies_only_while_held(is_near):
     async def program(kv):
         key = await key_for(kv, is_near)
-        for write in WRITES + LEVEL_7_WRITES * (is_near or level == 7):
+        for write in WRITES:
             lock = kv.lock("{l}")
             await lock.acquire()
             await kv.put(key, "1")
@@ -98,12 +94,11 @@ def test_write_applies_only_while_held(is_near, level):
             await kv.put(key, "not fenced")
             await lock.release()
 
-    run_client(program, level=level, namespace="shop")
+    run_client(program, namespace="shop")
 
 
 @BOTH
-@LEVELS
-def test_results_equal_those_of_plain_writes(is_near, level):
+def test_results_equal_those_of_plain_writes(is_near):
     async def program(kv):
         key = await key_for(kv, is_near)
         async with kv.lock("{l}") as lock:
@@ -120,11 +115,10 @@ def test_results_equal_those_of_plain_writes(is_near, level):
             assert (gone.deleted, gone.previous, gone.revision) == (True, new, put.revision + 1)
         assert not await lock.locked()
 
-    run_client(program, level=level, namespace="shop")
+    run_client(program, namespace="shop")
 
 
-@LEVELS
-def test_writes_to_a_busy_key_finish_with_exact_results(level):
+def test_writes_to_a_busy_key_finish_with_exact_results():
     async def program(kv):
         key, sums, is_busy = await key_for(kv, False), [], True
 
@@ -144,7 +138,7 @@ def test_writes_to_a_busy_key_finish_with_exact_results(level):
         parts = int(put.previous.value), int(gone.previous.value), await kv.increment(key, 0)
         assert sum(parts) == len(fenced + sums)
 
-    run_client(program, level=level)
+    run_client(program)
 
 
 def test_close_during_the_prepare_is_not_a_timeout():
@@ -162,20 +156,6 @@ def test_close_during_the_prepare_is_not_a_timeout():
                 await writing
 
     run_processes(program, partitions=4)
-
-
-def test_txn_across_partitions_needs_level_7():
-    async def program(kv):
-        key = await key_for(kv, False)
-        async with kv.lock("{l}") as lock:
-            for write in LEVEL_7_WRITES:
-                with pytest.raises(InvalidRequest, match="feature level 7"):
-                    await write(kv, key, lock)
-            await kv.raise_level(7)
-            result = await kv.txn(then=[Put(key, "1"), Get(key)], holding=lock)
-            assert result.results[1] == await kv.get(key)
-
-    run_client(program, level=6)
 
 
 @BOTH
@@ -261,8 +241,7 @@ def test_invalid_holds_are_rejected():
 
 
 @BOTH
-@pytest.mark.parametrize("level", [6, 7])
-def test_retry_after_the_loss_returns_the_stored_result(is_near, level):
+def test_retry_after_the_loss_returns_the_stored_result(is_near):
     async def program(process):
         async with process.client(timeout=20) as kv, process.client() as operator:
             key, lock = await key_for(kv, is_near), kv.lock("{l}")
@@ -284,9 +263,9 @@ def test_retry_after_the_loss_returns_the_stored_result(is_near, level):
             assert (await kv.get(key)).value == b"3"
 
     def is_write(call):
-        return call.request in ("put", "decide")
+        return call.request == "put"
 
-    run_processes(program, partitions=4, config=replace(QUIET_CONFIG, initial_level=level))
+    run_processes(program, partitions=4, config=QUIET_CONFIG)
 
 
 @pytest.mark.parametrize("ending", ["abort", "deadline"])
@@ -336,7 +315,7 @@ def test_concurrent_writes_do_not_exhaust_the_limit_on_transactions():
             late = [kv.increment(key, holding=lock.fence) for _ in range(5)]
             assert set(map(type, await asyncio.gather(*late, return_exceptions=True))) == {LockLost}
 
-    config = replace(QUIET_CONFIG, initial_level=0, transactions_max=4)
+    config = replace(QUIET_CONFIG, transactions_max=4)
     run_processes(program, partitions=4, config=config)
 
 

@@ -35,8 +35,8 @@ async def line_up(kv, count):
     return holder, list(zip(locks[1:], tasks[1:], strict=True))
 
 
-@pytest.mark.parametrize(("level", "namespace"), [(1, None), (0, "team")])
-def test_only_the_first_waiter_reads(readers, level, namespace):
+@pytest.mark.parametrize("namespace", [None, "team"])
+def test_only_the_first_waiter_reads(readers, namespace):
     async def program(kv):
         holder, waiters = await line_up(kv, 3)
         first_token = holder.token
@@ -50,7 +50,7 @@ def test_only_the_first_waiter_reads(readers, level, namespace):
         assert readers == [first_token]
         assert not await holder.locked()
 
-    run_client(program, level=level, namespace=namespace)
+    run_client(program, namespace=namespace)
 
 
 def test_waiter_that_gives_up_hands_nothing_over():

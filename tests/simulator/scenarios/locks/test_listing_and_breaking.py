@@ -77,15 +77,14 @@ def test_malformed_key_is_not_listed():
     assert contenders_of([Item(b"\x00lock\x00{a}\x00x", b"", 1, 1, 1)]) == {}
 
 
-@pytest.mark.parametrize("level", [1, 6, 7])
-def test_break_ends_only_the_listed_hold_and_holder_notices(level):
+def test_break_ends_only_the_listed_hold_and_holder_notices():
     async def program(kv):
         stuck, successor = kv.lock("a", ttl=9), kv.lock("a")
         await stuck.acquire()
         waiting = asyncio.create_task(successor.acquire())
         await asyncio.sleep(1)
         holder, waiter = await kv.locks()
-        assert (holder.age is None) == (level < 6)
+        assert holder.age is not None
         with pytest.raises(InvalidRequest, match="only waits"):
             await kv.break_lock("a", waiter.token)
         results = await asyncio.gather(*(kv.break_lock("a", holder.token) for _ in range(2)))
@@ -96,7 +95,7 @@ def test_break_ends_only_the_listed_hold_and_holder_notices(level):
         assert (stuck.held, successor.held) == (False, True)
         await successor.release()
 
-    run_client(program, level=level)
+    run_client(program)
 
 
 def test_overlapping_fenced_writes_do_not_starve_break():

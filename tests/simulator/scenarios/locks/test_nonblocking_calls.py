@@ -19,9 +19,9 @@ def commit_index(kv):
     return kv._caller.dispatcher.route(1).commit
 
 
-@pytest.mark.parametrize(("level", "namespace"), [(1, None), (0, "team")])
+@pytest.mark.parametrize("namespace", [None, "team"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_failed_tries_create_no_revision_and_one_entry(kind, level, namespace):
+def test_failed_tries_create_no_revision_and_one_entry(kind, namespace):
     async def program(kv):
         holder, other = KINDS[kind](kv)
         token, before = await holder.acquire(), commit_index(kv)
@@ -32,7 +32,7 @@ def test_failed_tries_create_no_revision_and_one_entry(kind, level, namespace):
         assert await other.acquire(blocking=False) == token + 2
         await other.release()
 
-    run_client(program, level=level, partitions=1, namespace=namespace)
+    run_client(program, partitions=1, namespace=namespace)
 
 
 def test_repeated_try_of_full_semaphore_only_reads():

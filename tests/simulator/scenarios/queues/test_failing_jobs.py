@@ -138,21 +138,6 @@ def test_failing_job_is_delayed_by_default_so_that_later_jobs_proceed():
     run_client(program)
 
 
-def test_options_are_rejected_below_level_8_and_lose_nothing():
-    async def program(kv):
-        await kv.queue("q").put("job")
-        with pytest.raises(InvalidRequest, match="level 8"):
-            await consume(kv.queue("q", retry_delay=1))
-        with pytest.raises(InvalidRequest, match="level 8"):
-            await kv.queue("q").put("delayed", delay=1)
-        with pytest.raises(InvalidRequest, match="level 8"):
-            async with kv.transaction() as t:
-                t.enqueue(kv.queue("q"), "delayed", delay=1)
-        assert await states(kv.queue("q")) == [(b"job", "waiting", 0)]
-
-    run_client(program, level=7)
-
-
 def test_invalid_options_are_rejected():
     async def program(kv):
         for options in ({"deliveries_max": 0}, {"retry_delay": -1}, {"retry_delay": float("nan")}):

@@ -8,7 +8,6 @@ from kvorum import DecodeError, QueueCounts
 from kvorum._recipes.queues.failure import RECORD_BYTES_MAX
 from kvorum._recipes.queues.listing import CONCURRENT_QUEUES
 from kvorum._recipes.queues.schedule import leader_time_ms
-from kvorum_proto.levels import TIMELINE_LEVEL
 from tests.simulator.scenarios.process_cluster import run_client, run_processes
 from tests.simulator.scenarios.queues.steps import fail, hang
 
@@ -50,16 +49,6 @@ def test_age_after_a_compaction_is_a_lower_bound():
                 assert (info.age, info.is_older) == (about(2), True)
 
     run_client(program, partitions=1)
-
-
-def test_age_below_the_level_of_the_timeline_is_unknown():
-    async def program(kv):
-        job_id = await kv.queue("q").put("job")
-        async with kv.queue("q", retry_delay=0).take():
-            assert (await kv.queue("q").job(job_id)).age is None
-            assert [info.age for info in await kv.queues()] == [None]
-
-    run_client(program, partitions=1, level=TIMELINE_LEVEL - 1)
 
 
 @pytest.mark.parametrize("options", [{"deliveries_max": 1}, {"retry_delay": 60}])

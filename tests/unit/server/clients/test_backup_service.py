@@ -15,6 +15,7 @@ from kvorum_proto.command_pb2 import (
     LeaseGrant,
     Submission,
 )
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import ItemsBlock, LeasesBlock, checksum_of
 from kvorum_server.clients import backup_service
 from kvorum_server.clients.backup_service import BackupService
@@ -26,7 +27,7 @@ from kvorum_server.transport.status import Status
 from tests.unit.client.client_calls_setup import Aborted, Context
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
-HEADER = BackupHeader(cluster_id=b"c" * 16, partitions=1, level=1)
+HEADER = BackupHeader(cluster_id=b"c" * 16, partitions=1, level=FEATURE_LEVEL)
 CONFIG = Config(backup_slice_rows=3, tick_ms=1, snapshot_timeout_ticks=60_000)
 SHORT_TIMEOUT = Config(backup_slice_rows=3, tick_ms=1, snapshot_timeout_ticks=50)
 
@@ -59,8 +60,8 @@ class Node:
             self.group.put(b"k%03d" % number, b"v%d" % number)
 
     def serve(self, context: Context, revision_min: int = 0, group: int = 1) -> Awaitable[None]:
-        request = BackupRequest(group=group, revision_min=revision_min).SerializeToString()
-        return self.backups.serve(request, checked(context))
+        request = BackupRequest(group=group, revision_min=revision_min, can_confirm=True)
+        return self.backups.serve(request.SerializeToString(), checked(context))
 
 
 def checked(context: ServicerContext) -> ServicerContext:
@@ -98,18 +99,10 @@ async def test_stream_has_header_item_chunks_and_end_marker() -> None:
     ]
 
 
-@pytest.mark.parametrize(
-    ("level", "can_confirm", "awaits"), [(5, True, True), (5, False, False), (4, True, False)]
-)
-async def test_backup_is_complete_when_sent_unless_a_confirmation_is_awaited(
-    level: int, can_confirm: bool, awaits: bool
-) -> None:
-    node, context = Node(), Context()
-    node.header = BackupHeader(partitions=1, level=level)
-    request = BackupRequest(group=1, can_confirm=can_confirm)
-    await node.backups.serve(request.SerializeToString(), checked(context))
-    assert chunks(context)[0].start.awaits_confirmation == awaits
-    assert node.completed == ([] if awaits else [1])
+async def test_backup_is_not_complete_before_its_confirmation() -> None:
+    node = Node()
+    assert (await request_backup(node))[0].start.awaits_confirmation
+    assert node.completed == []
 
 
 @pytest.mark.parametrize(("group", "completed"), [(1, [1]), (0, []), (2, [])])
@@ -246,16 +239,13 @@ def assert_closed(view: GroupView) -> None:
         next(view.items())
 
 
-@pytest.mark.parametrize(("level", "owner", "size"), [(4, None, 18), (5, 7, 26)])
-async def test_backup_from_level_5_has_lease_owners(
-    level: int, owner: int | None, size: int
-) -> None:
+async def test_backup_has_lease_owners() -> None:
     node = Node()
-    node.group.level, node.header = level, BackupHeader(partitions=1, level=level)
+    node.group.level = FEATURE_LEVEL
     node.group.do(Submission(principal=7, lease_grant=LeaseGrant(lease=5, ttl_ms=1000)))
     payload = (await request_backup(node))[1].leases
-    assert len(payload) == size
-    assert LeasesBlock("test", 0, 1, payload).leases()[0].owner == owner
+    assert len(payload) == 26
+    assert LeasesBlock("test", 0, 1, payload).leases()[0].owner == 7
 
 
 async def test_other_tasks_run_between_chunks_if_the_client_never_blocks() -> None:

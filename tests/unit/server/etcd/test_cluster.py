@@ -6,7 +6,6 @@ import grpc.aio
 import pytest
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.etcd import cluster, maintenance
 from tests.kit.cluster import eventually
@@ -64,7 +63,6 @@ async def test_invalid_member_changes_are_rejected(tmp_path):
 
 async def test_member_remove_does_not_cancel_a_replacement_instead(tmp_path):
     async with serving(tmp_path) as served:
-        await served.kv.raise_level(EXPECTED_FIRST_LEVEL)
         await served.kv.replace_member("n1")
         call = served.etcd.MemberRemove(
             pb.MemberRemoveRequest(ID=served.node.core.manager.identity)

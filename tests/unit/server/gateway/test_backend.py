@@ -23,7 +23,6 @@ from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.local_requests import WAIT_SECONDS_MAX
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.requests import parse
-from kvorum_server.gateway.store import TXN_RESULT_BYTES_MAX
 from kvorum_server.node.node import Node
 from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import eventually
@@ -154,9 +153,8 @@ async def test_concurrent_puts_share_log_entries_and_one_session(tmp_path: Path)
         )
 
 
-@pytest.mark.parametrize(("level", "entries"), [(5, 1), (6, 0)])
-async def test_read_only_txn_is_a_query_from_level_6(tmp_path: Path, level, entries) -> None:
-    async with serving(tmp_path, initial_level=level) as store:
+async def test_read_only_txn_is_a_query(tmp_path: Path) -> None:
+    async with serving(tmp_path) as store:
         await store.put(b"k", b"v")
         backend: Backend = store.node.gateway.backend(ANONYMOUS_CALLER)
         batch, replica = wire.CommandBatch(), store.node.core.manager.replicas[1]
@@ -166,7 +164,7 @@ async def test_read_only_txn_is_a_query_from_level_6(tmp_path: Path, level, entr
         for _ in range(20):
             result = await backend.read_txn(1, batch, 30)
             assert result.txn.results[0].range.items[0].value == b"v"
-        assert (replica.applied[0] - before) // 20 == entries
+        assert replica.applied[0] - before < 20
 
 
 async def test_local_write_above_the_frame_limit_is_rejected_like_a_forwarded_one(tmp_path):
@@ -178,18 +176,6 @@ async def test_local_write_above_the_frame_limit_is_rejected_like_a_forwarded_on
         assert (await call.trailing_metadata())["kvorum-error"] == "LIMIT_EXCEEDED"
         dispatcher = store.node.gateway._clients.get(None, None).caller.dispatcher
         assert [session.waiting for _, session in dispatcher.open_sessions()] == [0]
-
-
-async def test_txn_completes_reads_that_exceed_a_page(tmp_path: Path) -> None:
-    """Below feature level 5, the node truncates the second read."""
-    value = bytes(TXN_RESULT_BYTES_MAX // 6)
-    async with serving(tmp_path, initial_level=4, segment_bytes=4 << 20) as store:
-        for key in (b"a", b"b"):
-            await store.put(key, value)
-        reads = [wire.Operation(range=wire.Range(key=key)) for key in (b"a", b"b")]
-        response = await store.call(api.TxnRequest(success=reads), wire.TxnResult)
-        assert [result.range.items[0].value for result in response.results] == [value, value]
-        assert store.node.gateway._shared.limits._calls.requests == 0
 
 
 async def test_local_stream_counts_as_a_client_until_it_is_closed(tmp_path: Path) -> None:

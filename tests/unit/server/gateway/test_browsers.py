@@ -29,7 +29,8 @@ async def test_writes_are_rejected_by_default(tmp_path: Path) -> None:
             assert "--dashboard-editing on" in await response.text()
         assert (await http.delete("/api/change")).status == 403
         (row,) = (await (await http.get("/api/keys?prefix=k")).json())["items"]
-        assert (row["key"], row["value"], row["bytes"]) == ("key", "x" * PREVIEW_BYTES, 10_000)
+        assert (row["key_base64"], row["bytes"]) == (encode(b"key"), 10_000)
+        assert row["preview_base64"] == encode(b"x" * PREVIEW_BYTES)
 
 
 async def test_write_requires_same_origin_and_current_revision(tmp_path: Path) -> None:
