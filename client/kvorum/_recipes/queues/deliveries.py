@@ -26,6 +26,7 @@ from kvorum._recipes.queues.timer import TakeTimer
 from kvorum._recipes.stop import Stop
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Compare, TxnResult
+from kvorum_proto.runtime.backoff import backoff
 
 PAUSE_MS_MAX = 600_000
 """The pause between deliveries doubles up to this value, unless `retry_delay` is longer."""
@@ -45,19 +46,13 @@ class RetryPolicy:
     delay_ms: int = 0
     deliveries_max: int = 0
 
-    @property
-    def is_set(self) -> bool:
-        return bool(self.delay_ms or self.deliveries_max)
-
     def pause_ms(self, deliveries: int) -> int:
         """Return the pause after a job has failed in its delivery number `deliveries`.
 
         >>> [RetryPolicy(1000).pause_ms(deliveries) for deliveries in (1, 2, 3, 10**9)]
         [1000, 2000, 4000, 600000]
         """
-        # This many doublings take even 1 ms past the maximum, so the shift can stay small.
-        doublings = min(deliveries - 1, PAUSE_MS_MAX.bit_length())
-        return min(self.delay_ms << doublings, max(self.delay_ms, PAUSE_MS_MAX))
+        return int(backoff(deliveries - 1, self.delay_ms, max(self.delay_ms, PAUSE_MS_MAX)))
 
 
 @traced("queue.", "client.caller", finish="queue.acknowledge", take=None, give_back=None)
@@ -94,12 +89,11 @@ class Deliveries:
                 if taken.has_payload and not 0 < policy.deliveries_max < taken.deliveries:
                     break
                 await self._give_up(taken)
-        if policy.is_set:
-            kept_lease = taken.contender.kept_lease
-            # Closing the client during the delivery is an interruption, not a failure of the job.
-            kept_lease.before_close = partial(
-                self._uncount, taken.job, kept_lease.lease, taken.deliveries
-            )
+        kept_lease = taken.contender.kept_lease
+        # Closing the client during the delivery is an interruption, not a failure of the job.
+        kept_lease.before_close = partial(
+            self._uncount, taken.job, kept_lease.lease, taken.deliveries
+        )
         return taken
 
     async def _give_up(self, taken: Taken) -> None:
@@ -134,7 +128,7 @@ class Deliveries:
 
     async def give_back(self, taken: Taken, error: BaseException) -> None:
         """Apply the policy to a job whose delivery has ended with `error`."""
-        if not (self.policy.is_set and taken.contender.is_held):
+        if not taken.contender.is_held:
             return
         kept_lease = taken.contender.kept_lease
         kept_lease.before_close = None
