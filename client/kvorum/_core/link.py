@@ -13,6 +13,7 @@ from collections.abc import Iterable
 
 from kvorum._core.call import Request
 from kvorum._core.node_health import NodeHealth
+from kvorum_proto.runtime.backoff import backoff
 
 RETRY_MIN, RETRY_MAX = 0.010, 1.0
 """The bounds of the reconnect delay, in seconds."""
@@ -39,14 +40,13 @@ AVOID_SUSPECT_SECONDS = 1.0
 """How long other nodes are preferred to one that has stopped responding."""
 
 
-def backoff(attempts: int, jitter: float) -> float:
-    """Return the exponential delay before a retry. `jitter` is a random number from 0 to 1.
+def retry_delay(attempts: int, jitter: float) -> float:
+    """Return the delay before a retry. `jitter` is a random number from 0 to 1.
 
-    >>> backoff(1, 1.0), backoff(3, 0.5), backoff(40, 1.0)
+    >>> retry_delay(1, 1.0), retry_delay(3, 0.5), retry_delay(40, 1.0)
     (0.02, 0.04, 1.0)
     """
-    assert attempts >= 0, "attempts are counted from 0"
-    return min(RETRY_MAX, RETRY_MIN * (1 << min(attempts, 10))) * jitter
+    return backoff(attempts, RETRY_MIN, RETRY_MAX) * jitter
 
 
 class LinkState(enum.Enum):
@@ -210,7 +210,8 @@ class Link:
         Return the calls that were in flight, oldest first.
         """
         assert self.state in (LinkState.OPENING, LinkState.READY), f"{self!r} had no stream"
-        self.retry_at = now + max(backoff(self.failures, jitter), self.overload_delay(now) * jitter)
+        delay = retry_delay(self.failures, jitter)
+        self.retry_at = now + max(delay, self.overload_delay(now) * jitter)
         if self.suspect:
             self.dead_seconds = min(2 * self.dead_seconds, DEAD_STREAM_SECONDS_MAX)
         self.state = LinkState.IDLE

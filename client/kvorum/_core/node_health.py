@@ -8,6 +8,8 @@ a response counts as another failure. The period is reset after the node has bee
 Ejection does not affect requests that only a leader can serve.
 """
 
+from kvorum_proto.runtime.backoff import backoff
+
 EJECTION_SECONDS_MIN, EJECTION_SECONDS_MAX = 0.25, 10.0
 EJECTION_RESET_SECONDS = 30.0
 
@@ -36,10 +38,10 @@ class NodeHealth:
             return
         if self.is_good and now - self._restored_at > EJECTION_RESET_SECONDS:
             self._ejections = 0
-        pause = EJECTION_SECONDS_MIN * 2.0 ** min(self._ejections, 10)
+        pause = backoff(self._ejections, EJECTION_SECONDS_MIN, EJECTION_SECONDS_MAX)
         self.is_good = False
         self._ejections += 1
-        self._until = now + min(pause, EJECTION_SECONDS_MAX)
+        self._until = now + pause
 
     def may_be_probed(self, now: float) -> bool:
         return not self.is_good and now >= self._until

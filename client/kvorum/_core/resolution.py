@@ -9,6 +9,7 @@ only a failed connection. `now` is a monotonic time in seconds, and `jitter` ret
 from collections.abc import Callable, Iterable, Sequence
 
 from kvorum_proto.net.endpoints import Answer, DnsName, Record
+from kvorum_proto.runtime.backoff import backoff
 
 TTL_SECONDS_MIN, TTL_SECONDS_MAX = 1.0, 300.0
 REFRESH_SECONDS_MIN = 0.5
@@ -71,9 +72,8 @@ class Resolution:
             known.due_at = now + min(max(answer.ttl, TTL_SECONDS_MIN), TTL_SECONDS_MAX)
         else:
             assert answer.error_text, "a lookup has records or an error"
-            pause = REFRESH_SECONDS_MIN * 2.0 ** min(known.failures, 10)
+            known.due_at = now + backoff(known.failures, REFRESH_SECONDS_MIN, RETRY_SECONDS_MAX)
             known.failures += 1
-            known.due_at = now + min(pause, RETRY_SECONDS_MAX)
 
     def refresh_soon(self, now: float) -> None:
         """Schedule all DNS lookups earlier than usual, because an endpoint has failed."""

@@ -9,7 +9,7 @@ import heapq
 from collections.abc import Callable, Iterator
 
 from kvorum._core.call import Request
-from kvorum._core.link import backoff
+from kvorum._core.link import retry_delay
 from kvorum_proto.command_pb2 import LOCKED, Error
 
 LOCKED_PAUSE_MAX = 0.25
@@ -30,7 +30,7 @@ class RetryQueue:
             return
         call.rejection = error
         wanted = error.retry_after_ms / 1000 * (1 + self._jitter())
-        pause = backoff(call.attempts, self._jitter())
+        pause = retry_delay(call.attempts, self._jitter())
         if error.code == LOCKED and len(self._calls) < FREQUENT_CALLS_MAX:
             pause = min(pause, LOCKED_PAUSE_MAX)
         call.attempts += 1

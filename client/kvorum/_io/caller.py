@@ -35,14 +35,14 @@ from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.net.endpoints import Endpoint
+from kvorum_proto.runtime.backoff import backoff
 
 STEP_CALLS_MAX = 16_384
 """The maximum number of requests that a bulk method such as `put_many` sends concurrently. It
 equals the default limit of a node on requests in flight, `pending_commands_max`.
 """
 
-BACK_OFF_SECONDS = 0.002
-BACK_OFF_DOUBLINGS_MAX = 8
+BACK_OFF_SECONDS_MIN, BACK_OFF_SECONDS_MAX = 0.002, 0.512
 """How often the delay after a conflict can double. The first delay is short, so that an occasional
 conflict is cheap. The longest is half a second, which spreads out many clients.
 """
@@ -374,7 +374,7 @@ class Caller:
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:
         """Sleep for a random time whose bound doubles with each conflict, at most `seconds_max`."""
-        longest = BACK_OFF_SECONDS * 2 ** min(conflicts - 1, BACK_OFF_DOUBLINGS_MAX)
+        longest = backoff(conflicts - 1, BACK_OFF_SECONDS_MIN, BACK_OFF_SECONDS_MAX)
         await asyncio.sleep(min(self.environment.randomness.random() * longest, seconds_max))
 
     async def command(

@@ -14,6 +14,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
 
+from kvorum_proto.runtime.backoff import backoff
+
 T = TypeVar("T")
 
 POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.0005, 0.02
@@ -146,11 +148,12 @@ class Inbox(Generic[T]):
         if library.__name__ == "eventlet":
             if library.getcurrent() is library.hubs.get_hub().greenlet:
                 return False
-            pause = POLL_SECONDS_MIN
+            polls = 0
             while self._items.empty() and seconds > 0:  # other threads cannot wake this hub
+                pause = backoff(polls, POLL_SECONDS_MIN, POLL_SECONDS_MAX)
                 library.sleep(pause)
                 seconds -= pause
-                pause = min(2 * pause, POLL_SECONDS_MAX)
+                polls += 1
             return True
         hub = library.get_hub()
         if library.getcurrent() is hub:

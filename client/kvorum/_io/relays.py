@@ -11,6 +11,7 @@ the member accepts no TCP connection, and one of these conditions holds:
 
 import asyncio
 import contextlib
+import itertools
 from collections.abc import Coroutine
 from typing import Any
 
@@ -21,6 +22,7 @@ from kvorum._io.channel import UNAUTHENTICATED, Dial, Dialled, open_relay, reque
 from kvorum._io.pump import WIRE_VERSION
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
 from kvorum_proto.net.timeouts import stepped_timeout
+from kvorum_proto.runtime.backoff import backoff
 from kvorum_proto.wire.relay import RELAYED_METHODS, STREAM_METHODS
 from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, accepts_connections
 
@@ -173,7 +175,8 @@ class Relays:
                 raise
             longest = RELAYING_RETRY_SECONDS_MAX if directory.is_relaying else RETRY_SECONDS_MAX
             _, delay = self._retries.get(address, (0.0, 0.0))
-            self._retries[address] = _now(), min(max(2 * delay, RETRY_SECONDS_MIN), longest)
+            delay = backoff(1, delay, longest) if delay else RETRY_SECONDS_MIN
+            self._retries[address] = _now(), delay
             if directory.is_relaying and broken.status:  # the direct connection would only time out
                 raise
             return None
@@ -247,10 +250,8 @@ class Relays:
     async def _close_when_reachable(self, dial: Dial, address: str, stream: Dialled) -> None:
         """Close `stream` once the member responds directly, so that its owner reconnects."""
         hello = ClientFrame(hello=ClientHello(wire_version=WIRE_VERSION)).SerializeToString()
-        delay = RETRY_SECONDS_MIN
-        while True:
-            delay = min(2 * delay, RETRY_SECONDS_MAX)
-            await asyncio.sleep(delay)
+        for checks in itertools.count(1):
+            await asyncio.sleep(backoff(checks, RETRY_SECONDS_MIN, RETRY_SECONDS_MAX))
             if not await accepts_connections(address):
                 continue
             with contextlib.suppress(StreamBroken, DecodeError):

@@ -17,6 +17,7 @@ from kvorum._io.loop_thread import close_as_error
 from kvorum._kv.renewal import KeptAliveLease, Renewals
 from kvorum._kv.revocations import Revocations
 from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query
+from kvorum_proto.runtime.backoff import backoff
 
 POLL_SECONDS = 0.1
 """The maximum timer interval. The event loop's clock stops while the machine is suspended, so the
@@ -50,7 +51,7 @@ async def wait_for_key_deletion(
     query = Query()
     query.lease.lease = lease
     query.lease.limit = 1
-    pause = DELETION_POLL_SECONDS / 16  # the first polls are quick, in case the delay is short
+    polls = 0
     # The revocation has succeeded, so it must not be reported as failed.
     with suppress(KvorumError), close_as_error(caller):
         for group in groups:
@@ -60,8 +61,10 @@ async def wait_for_key_deletion(
                 )
                 if info is None or not info.ending:
                     break
+                # The first polls are quick, in case the delay is short.
+                pause = backoff(polls, DELETION_POLL_SECONDS / 16, DELETION_POLL_SECONDS)
                 await asyncio.sleep(min(pause, deadline - loop.time()))
-                pause = min(2 * pause, DELETION_POLL_SECONDS)
+                polls += 1
 
 
 class LeaseKeeper:

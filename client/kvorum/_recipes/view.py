@@ -34,6 +34,7 @@ from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.watch import Watch
 from kvorum._operations import as_bytes
 from kvorum._types import Bytes, Duration, Event, Item
+from kvorum_proto.runtime.backoff import backoff
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.001, 0.050
 """The bounds of the delay between polls of a replica that has not reached a revision."""
@@ -249,6 +250,7 @@ class View(Mapping[bytes, Item]):
         else:
             wanted = dict.fromkeys(groups, revision)
         pause = 0.0
+        polls = 0
         while any(self._watch.places[group] <= last for group, last in wanted.items()):
             if self._error is not None:
                 raise self._error
@@ -259,7 +261,8 @@ class View(Mapping[bytes, Item]):
                 )
             await self._watch.request_progress()
             await asyncio.sleep(pause)
-            pause = min(max(PAUSE_SECONDS_MIN, 2 * pause), PAUSE_SECONDS_MAX)
+            pause = backoff(polls, PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
+            polls += 1
 
     async def changes(self) -> AsyncIterator[int]:
         """Iterate over the view's updates until its `async with` block ends.

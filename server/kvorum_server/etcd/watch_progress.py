@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from kvorum_proto.runtime.backoff import backoff
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.watcher import Responder, Watcher
 
@@ -39,7 +40,7 @@ class ProgressRequests:
         self._awaited: set[Watcher] = set()
         """The watches that have not reported their progress since it was requested."""
         self._retry: asyncio.TimerHandle | None = None
-        self._retry_seconds = RETRY_SECONDS_MIN
+        self._retries = 0
 
     def add(self) -> None:
         """Handle a progress request. The response may be sent later."""
@@ -84,10 +85,11 @@ class ProgressRequests:
         reached = [max(watcher.sent_revision, watcher.start_revision - 1) for watcher in watchers]
         needed = max([self._revision_min, *reached])
         if revision < needed or not self._responder.can_send(0):
-            self._retry = asyncio.get_running_loop().call_later(self._retry_seconds, self._poll)
-            self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
+            delay = backoff(self._retries, RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
+            self._retry = asyncio.get_running_loop().call_later(delay, self._poll)
+            self._retries += 1
             return
         count, self._count = self._count, 0
-        self._retry_seconds = RETRY_SECONDS_MIN
+        self._retries = 0
         for _ in range(count):
             self._responder.send(NO_WATCH, revision)

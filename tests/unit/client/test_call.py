@@ -5,7 +5,7 @@ flight, and the error that it raises at its deadline.
 import pytest
 
 from kvorum._core.call import CommandCall, Outcome, QueryCall, failure_at_deadline
-from kvorum._core.link import Link, LinkState, backoff
+from kvorum._core.link import Link, LinkState, retry_delay
 from kvorum._core.results import DECIDED, GET, PREPARED, PUT, VALIDATED, Decoder
 from kvorum._core.route import Route
 from kvorum._core.session import ClientSession
@@ -86,11 +86,11 @@ def test_deadline_error_of_a_commit_step_names_the_transaction(decoder: Decoder)
 
 
 def test_reconnect_backoff_doubles_up_to_one_second() -> None:
-    assert [backoff(attempts, 1.0) for attempts in range(9)] == [
+    assert [retry_delay(attempts, 1.0) for attempts in range(9)] == [
         *(0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64),
         *(1.0, 1.0),
     ]
-    assert backoff(5, 0.0) == 0.0
+    assert retry_delay(5, 0.0) == 0.0
 
 
 def test_broken_link_returns_in_flight_calls_in_order() -> None:

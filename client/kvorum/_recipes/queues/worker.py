@@ -17,6 +17,7 @@ from kvorum._recipes.outages import is_outage_or_loss, underlying_interrupt
 from kvorum._recipes.queues.deliveries import Deliveries
 from kvorum._recipes.queues.job import BlockingJob, Job
 from kvorum._recipes.stop import Stop, until_set
+from kvorum_proto.runtime.backoff import backoff
 
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 2.0
@@ -34,8 +35,8 @@ class Worker:
         self._stop = stop
         self._job_id: int | None = None
         """The job of the current iteration; None until it is taken."""
-        self._backoff = 0.0
-        """The pause after the last failed take, or 0 if a job has been taken since."""
+        self._failed_takes = 0
+        """The number of failed takes since the last job."""
 
     async def run(
         self, take: Callable[[], Job], function: Callable[[Job], Awaitable[object] | None]
@@ -55,7 +56,7 @@ class Worker:
                     raise asyncio.CancelledError from error
                 await self._pause(self._handle(error))
             else:
-                self._backoff = 0.0
+                self._failed_takes = 0
 
     def run_blocking(
         self,
@@ -77,7 +78,7 @@ class Worker:
                     raise interrupt from None
                 thread.run(partial(self._pause, self._handle(error)))
             else:
-                self._backoff = 0.0
+                self._failed_takes = 0
 
     def _is_stopped(self) -> bool:
         return self._stop is not None and self._stop.is_set()
@@ -88,7 +89,7 @@ class Worker:
         if self._job_id is not None:
             # If the error needs a restart, the next take raises it too.
             LOGGER.error("job %d of the queue %s has failed", self._job_id, name, exc_info=error)
-            self._backoff = 0.0
+            self._failed_takes = 0
             # Without a delay, the next take gets the same job.
             return 0.0 if self._deliveries.policy.delay_ms else PAUSE_SECONDS_MIN
         if isinstance(error, Stopped):
@@ -96,8 +97,8 @@ class Worker:
         if not is_outage_or_loss(error):
             raise error
         LOGGER.error("cannot take a job from the queue %s, retrying: %s", name, error)
-        self._backoff = min(max(2 * self._backoff, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
-        return self._backoff
+        self._failed_takes += 1
+        return backoff(self._failed_takes - 1, PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
 
     async def _pause(self, seconds: float) -> None:
         with suppress(TimeoutError):

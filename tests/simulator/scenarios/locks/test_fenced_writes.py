@@ -357,7 +357,7 @@ def test_shared_transaction_lasts_until_its_last_write_ends():
         home, other = [(await kv.partition_of(k)).group for k in ("{l}", await key_for(kv, False))]
 
         async def count_transactions_after(seconds):
-            with fence_locks(kv._caller, other, {home: [lock.fence]}, is_read_only=True) as locks:
+            with fence_locks(kv._caller, other, {home: [lock.fence]}) as locks:
                 await locks.acquired(asyncio.get_running_loop().time() + 10)
                 await asyncio.sleep(seconds)
                 return len(await kv.transactions())
@@ -418,7 +418,7 @@ def test_release_that_overtakes_the_end_of_a_write_waits_for_no_tick():
         for _ in range(3):
             await lock.acquire()
             started_at = loop.time()
-            with fence_locks(kv._caller, other, {home: [lock.fence]}, is_read_only=True) as locks:
+            with fence_locks(kv._caller, other, {home: [lock.fence]}) as locks:
                 await locks.acquired(started_at + 10)
                 releasing = asyncio.create_task(lock.release())
                 await asyncio.sleep(0.01)
