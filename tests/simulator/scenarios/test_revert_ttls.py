@@ -72,8 +72,8 @@ def test_revert_explains_each_skipped_key_that_has_not_expired():
         plan = await kv.revert(prefix="s/", to=point, dry_run=True)
         assert (plan.writes, plan.skipped) == (1, 4)
         assert plan.warnings == (
-            "skipping 1 key that had a granted or revoked lease, or lost a TTL below feature "
-            "level 8, such as 's/granted'",
+            "skipping 1 key that had a granted or revoked lease, or a TTL that the history has "
+            "not recorded, such as 's/granted'",
             "skipping 1 key that did not exist before and will expire, such as 's/new'",
         )
 
