@@ -23,12 +23,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     User,
 )
-from kvorum_proto.levels import (
-    COLON_NAMES_LEVEL,
-    MONOTONIC_VERSIONS_LEVEL,
-    REMOVED_NAMES_LEVEL,
-    USERS_LEVEL,
-)
+from kvorum_proto.levels import COLON_NAMES_LEVEL, FEATURE_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import TO_THE_END
@@ -127,15 +122,15 @@ class AccountTable:
 
     # --- Commands ---
 
-    def change(self, submission: Submission, index: int, *, level: int = USERS_LEVEL) -> None:
+    def change(self, submission: Submission, index: int, *, level: int = FEATURE_LEVEL) -> None:
         """Apply an account command from the log entry at `index`, at the feature level `level`."""
         match submission.WhichOneof("command"):
             case "add_user":
                 self._add_user(submission.add_user, index, level)
             case "set_password":
-                self._set_password(submission.set_password, index, level)
+                self._set_password(submission.set_password, index)
             case "remove_user":
-                self._remove_user(submission.remove_user, level)
+                self._remove_user(submission.remove_user)
             case "add_role":
                 self._add_role(submission.add_role.name, level)
             case "remove_role":
@@ -178,7 +173,7 @@ class AccountTable:
         self.state = _changed(self.state, last_number=user.number)
         self.users = {**self.users, user.name: user}
 
-    def _remove_user(self, command: RemoveUser, level: int) -> None:
+    def _remove_user(self, command: RemoveUser) -> None:
         users = dict(self.users)
         removed = users.pop(command.name, None)
         self._replace(users, self.roles)
@@ -187,12 +182,11 @@ class AccountTable:
         self.state = _copy(self.state)
         if command.keep_leases:
             self.state.kept_owners.append(removed.number)
-        if level >= REMOVED_NAMES_LEVEL:
-            self.state.removed_users.add(name=removed.name, number=removed.number)
-            if len(self.state.removed_users) > REMOVED_USERS_MAX:
-                del self.state.removed_users[0]
+        self.state.removed_users.add(name=removed.name, number=removed.number)
+        if len(self.state.removed_users) > REMOVED_USERS_MAX:
+            del self.state.removed_users[0]
 
-    def _set_password(self, command: SetPassword, index: int, level: int) -> None:
+    def _set_password(self, command: SetPassword, index: int) -> None:
         user = _copy(self._user(command.name))
         user.ClearField("password")
         if command.HasField("password"):
@@ -201,8 +195,7 @@ class AccountTable:
             user.password.CopyFrom(command.password)
         # The version must change, so that old tokens become invalid. The index alone does not
         # guarantee that: a restored cluster keeps the versions, but its log indexes start again.
-        lowest = user.password_version + 1 if level >= MONOTONIC_VERSIONS_LEVEL else 0
-        user.password_version = max(index, lowest)
+        user.password_version = max(index, user.password_version + 1)
         self.users = {**self.users, user.name: user}
 
     def _add_role(self, name: str, level: int) -> None:

@@ -56,8 +56,7 @@ def authorize_command(
         case "compact":
             compact = submission.compact
             # etcd's Defragment sends this form of the command, which needs only the capability
-            # `members`. `revision` must be 0, because below feature level 7 the mode is ignored and
-            # that revision would be compacted.
+            # `members`.
             if compact.mode == compact.DELETE_HIDDEN and not compact.revision:
                 return authorize_capability(permissions, "members")
             return _write(permissions, *EVERYTHING)

@@ -22,7 +22,7 @@ from kvorum_server.auth.accounts import AccountTable
 _CLAIMS = struct.Struct(">BQQQ")
 """The signed part of a token: its kind, the user's id, the password version and the expiry time."""
 _FIXED, _RENEWABLE = 1, 2
-"""The first byte of a token. Releases before 0.4 ignore it."""
+"""The first byte of a token."""
 
 RESCUE_NUMBER = 0
 """The id of the built-in rescue user, which has all permissions and is not in the user table. An

@@ -33,11 +33,6 @@ RESUME_PERCENT: Final = 95
 FLUSH_MS: Final = 500
 """The minimum interval between the early flushes of a node near its quota."""
 
-QUOTA_EXCEEDED = "storage quota exceeded"
-"""Never reword this: nodes before release 0.6 distinguish an exceeded quota from a full disk by
-this text.
-"""
-
 GARBAGE_BYTES_MIN: Final = 8 * MIB
 GARBAGE_DIVISOR: Final = 4
 """The files are rewritten if one in this many bytes is garbage, which bounds the cost per freed
@@ -169,9 +164,9 @@ class DiskSpace:
         resume = quota * RESUME_PERCENT // 100
         if size.file_bytes >= (resume if self.is_over_quota else quota):
             return (
-                f"{QUOTA_EXCEEDED}: node {self._config.name} stores {size.file_bytes:,} bytes, "
-                f"storage_quota_bytes is {quota:,}, and writes resume below {resume:,}; delete "
-                "keys and run 'kvorum compact --keep 1 --reclaim', or raise the quota"
+                f"storage quota exceeded: node {self._config.name} stores {size.file_bytes:,} "
+                f"bytes, storage_quota_bytes is {quota:,}, and writes resume below {resume:,}; "
+                "delete keys and run 'kvorum compact --keep 1 --reclaim', or raise the quota"
             )
         # Rows in memory do not count towards the quota, because their compressed size is unknown.
         # Flush them early if they could reach the quota.

@@ -9,7 +9,7 @@ Information about the cluster comes from three sources, in order of precedence:
 
 from collections.abc import Callable, Iterable, Mapping
 
-from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, PeerHello
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster, is_wildcard, parse_addresses
@@ -130,7 +130,7 @@ class LocalMember:
             ),
             level=directory.level,
             accepts_plaintext=config.accepts_plaintext,
-            initial_level=config.initial_level,
+            initial_level=config.initial_level and max(OLDEST_LEVEL, config.initial_level),
             cores={group: replica.consensus for group, replica in manager.replicas.items()},
         )
 

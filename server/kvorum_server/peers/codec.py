@@ -226,7 +226,7 @@ def _encode_requests(
 def _decode_requests(proto: peer_pb2.HeartbeatRequests) -> list[Envelope]:
     columns: list[Any] = [proto.group, proto.source_replica, proto.target_replica, proto.term]
     columns += [proto.commit, proto.round_boot, proto.round_counter, proto.echo, proto.disk_full]
-    rows = _rows(columns, [proto.log_time])
+    rows = _rows([*columns, proto.log_time], [])
     envelopes = []
     for group, source, target, term, commit, boot, counter, echo, full, log_time in rows:
         message = HeartbeatRequest(term, commit, ReadRound(boot, counter), echo, full, log_time)

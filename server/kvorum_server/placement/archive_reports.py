@@ -8,7 +8,6 @@ unfollow`` deletes the row.
 import math
 
 from kvorum_proto.command_pb2 import RecordArchive
-from kvorum_proto.levels import ARCHIVE_LEVEL, ARCHIVE_REPORTS_LEVEL
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
@@ -18,7 +17,7 @@ would stall its archiver.
 """
 REPORT_BYTES_MAX = 16_384
 UNNAMED = ""
-"""The location of all reports below ``ARCHIVE_REPORTS_LEVEL``, and of those of release 0.5."""
+"""The location of the one report that old catalogs kept for all archives."""
 
 
 class ArchiveReports:
@@ -29,17 +28,10 @@ class ArchiveReports:
         reports = [RecordArchive.FromString(row) for _, row in rows]
         self.by_location: dict[str, RecordArchive] = {report.location: report for report in reports}
 
-    def problem(self, command: RecordArchive, level: int) -> str | None:
+    def problem(self, command: RecordArchive) -> str | None:
         """Return why `command` must be rejected, or None."""
-        if level < ARCHIVE_LEVEL:
-            return (  # a replicated result can have this text
-                f"continuous backup requires feature level {ARCHIVE_LEVEL}, but this cluster has "
-                f"{level}; upgrade all nodes, then run 'kvorum cluster level {ARCHIVE_LEVEL}'"
-            )
         if command.time_us and not 0 < command.interval_seconds < math.inf:
             return f"interval_seconds is {command.interval_seconds}; it must be positive and finite"
-        if level < ARCHIVE_REPORTS_LEVEL:
-            return None
         if command.ByteSize() > REPORT_BYTES_MAX:
             return f"the report has {command.ByteSize()} bytes; the limit is {REPORT_BYTES_MAX}"
         if command.location and not command.time_us and command.location not in self.by_location:
@@ -50,9 +42,9 @@ class ArchiveReports:
             return f"the cluster has no report of the archive {command.location}; {remedy}"
         return None
 
-    def record(self, command: RecordArchive, level: int, log_time: int) -> None:
+    def record(self, command: RecordArchive, log_time: int) -> None:
         """Apply a `command` that has no `problem`."""
-        location = command.location if level >= ARCHIVE_REPORTS_LEVEL else UNNAMED
+        location = command.location
         if not command.time_us:
             # A command without a time deletes one report, or without a location all of them.
             for retired in [location] if location else list(self.by_location):

@@ -15,7 +15,7 @@ from typing import Any
 
 from kvorum_proto.agreement import VOTERS_MAX, default_replicas, write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.levels import OLDEST_LEVEL, REPLICAS_LEVEL
+from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of, with_raised
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
@@ -26,6 +26,8 @@ CATALOG_VOTERS_MAX = 5
 """The usual limit on the catalog's voters. ``catalog_voters`` returns a higher one if the
 partitions have seven replicas.
 """
+SEVEN_VOTERS_LEVEL = 6
+"""The catalog of a stored bootstrap record with a lower level started with at most five voters."""
 
 
 def make_bootstrap(
@@ -91,12 +93,11 @@ def initial_replicas(config: Config, nodes: int) -> int:
     return default_replicas(nodes=nodes, partitions=config.partitions)
 
 
-def catalog_voters(replicas: int, level: int) -> int:
+def catalog_voters(replicas: int) -> int:
     """Return the catalog's maximum number of voters. With that number, the catalog tolerates at
-    least as many failures as a partition with `replicas`, except that it has at most five voters
-    below ``REPLICAS_LEVEL``.
+    least as many failures as a partition with `replicas`.
     """
-    return VOTERS_MAX if replicas >= VOTERS_MAX and level >= REPLICAS_LEVEL else CATALOG_VOTERS_MAX
+    return VOTERS_MAX if replicas >= VOTERS_MAX else CATALOG_VOTERS_MAX
 
 
 def common_level(hellos: Iterable[PeerHello]) -> int:
@@ -208,7 +209,8 @@ def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]
     """
     identities = tuple(member.identity for member in bootstrap.members)
     # The catalog always uses majorities. The configured write quorum applies only to partitions.
-    voters = catalog_voters(bootstrap.replicas, bootstrap.level)
+    is_old = bootstrap.level < SEVEN_VOTERS_LEVEL
+    voters = CATALOG_VOTERS_MAX if is_old else catalog_voters(bootstrap.replicas)
     catalog = Configuration.initial(identities[:voters], identities[voters:])
     if bootstrap.partitions == 1:
         only = Configuration.initial(

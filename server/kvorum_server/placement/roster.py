@@ -20,12 +20,6 @@ from kvorum_proto.command_pb2 import (
     ReplaceMember,
     Seat,
 )
-from kvorum_proto.levels import (
-    EXPECTED_FIRST_LEVEL,
-    EXPECTED_VOTERS_LEVEL,
-    INITIAL_LEVEL,
-    REPLICAS_LEVEL,
-)
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, initial_configurations
 from kvorum_server.state_machine import CatalogRejection
@@ -64,7 +58,6 @@ class Roster:
                 identity=initial.identity,
                 name=initial.name,
                 address=initial.address,
-                supported_level=INITIAL_LEVEL,
                 zone=initial.zone,
                 weight=initial.weight,
                 ring_number=number,
@@ -208,7 +201,7 @@ class Roster:
             replaces=old.identity,
         )
 
-    def join(self, command: JoinMember, version: int, *, level: int = INITIAL_LEVEL) -> None:
+    def join(self, command: JoinMember, version: int) -> None:
         """Add an expected node to the members. A repeated command changes nothing."""
         if command.identity in self.members:
             return
@@ -243,7 +236,7 @@ class Roster:
             if placement.group == CATALOG_GROUP or old is not None or not self.is_spread:
                 self._seat(placement, command.identity, expected, old, version)
         if old is not None:
-            self._take_seats(old, version, level)
+            self._take_seats(old, version)
 
     def _seat(
         self,
@@ -271,7 +264,7 @@ class Roster:
         placement.seats.append(Seat(identity=identity, voter=voter, replaces=replaces))
         placement.version = version
 
-    def promote(self, name: str, version: int, *, level: int = INITIAL_LEVEL) -> None:
+    def promote(self, name: str, version: int) -> None:
         expected = self.expected.get(name)
         if expected is not None and self.named(name) is None:
             raise CatalogRejection(
@@ -283,15 +276,11 @@ class Roster:
         if not member.learner:
             return
         if not self.is_spread:
-            if level >= EXPECTED_VOTERS_LEVEL:
-                self._check_voters(self.expected.values(), "remove a voter or a pending join first")
-            else:
-                self._check_voters(())
+            self._check_voters(self.expected.values(), "remove a voter or a pending join first")
         member.learner = False
-        if level >= EXPECTED_VOTERS_LEVEL:
-            for newcomer in self.expected.values():
-                if newcomer.replaces == member.identity:
-                    newcomer.learner = False
+        for newcomer in self.expected.values():
+            if newcomer.replaces == member.identity:
+                newcomer.learner = False
         self.fill_catalog(version)
         for placement in self.placements.values():
             if placement.group == CATALOG_GROUP or self.is_spread:
@@ -301,44 +290,43 @@ class Roster:
                     seat.voter = True
                     placement.version = version
 
-    def remove(self, name: str, version: int, *, level: int = INITIAL_LEVEL) -> None:
+    def remove(self, name: str, version: int) -> None:
         """Start removing the member `name` from the cluster. If a node of that name was added but
         has not joined yet, withdraw its permission to join instead.
         """
-        # A member and its pending replacement can have the same name. From EXPECTED_FIRST_LEVEL on,
-        # only the replacement is cancelled, and the member stays. Below that feature level, the
-        # member is removed too.
-        only_cancels = self.named(name) is None or level >= EXPECTED_FIRST_LEVEL
-        if name in self.expected and only_cancels:
+        # A member and its pending replacement can have the same name. The member then stays.
+        if name in self.expected:
             del self.expected[name]
             return
         member = self._known(name)
-        if member.leaving_since:
-            return
+        if not member.leaving_since:
+            self._start_removal(member, version)
+
+    def _start_removal(self, member: MemberInfo, version: int) -> None:
         for placement in self.placements.values():
             voters = [seat.identity for seat in placement.seats if seat.voter]
             moves_away = self.is_spread and placement.group != CATALOG_GROUP
             if voters == [member.identity] and not moves_away:
                 raise CatalogRejection(
-                    f"{name} is the only voter of group {placement.group}; add another member first"
+                    f"{member.name} is the only voter of group {placement.group}; add another "
+                    "member first"
                 )
         if self.is_spread and not member.learner:
             self._check_capacity_without(member)
-        self.expected.pop(name, None)
-        if successor := self.successor(member.identity, level):
+        if successor := self.successor(member.identity):
             (placement,) = self.partitions
             self._seat(placement, successor.identity, ExpectedMember(), member, version)
         # With several partitions, the member keeps its replicas until the catalog leader has moved
         # them to other nodes (see `planner.py`).
-        self._take_seats(member, version, level, immediately=not self.is_spread)
+        self._take_seats(member, version, immediately=not self.is_spread)
 
-    def successor(self, identity: NodeId, level: int) -> MemberInfo | None:
+    def successor(self, identity: NodeId) -> MemberInfo | None:
         """Return the member that takes over the only partition's replica if `identity` is removed.
 
         The successor has no replica yet, and is preferably in the same zone.
         """
         member = self.members[identity]
-        if self.is_spread or member.learner or level < REPLICAS_LEVEL:
+        if self.is_spread or member.learner:
             return None
         seated = {seat.identity for placement in self.partitions for seat in placement.seats}
         unused = [candidate for candidate in self.eligible() if candidate.identity not in seated]
@@ -412,25 +400,25 @@ class Roster:
                 f"without {member.name}; add another member first, or replace {member.name}"
             )
 
-    def _take_seats(
-        self, member: MemberInfo, version: int, level: int, *, immediately: bool = True
-    ) -> None:
+    def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
         """Mark `member` as leaving; ``_finish_removal`` does the rest. Unless `immediately`, the
         member keeps its partitions until they have moved.
         """
         member.leaving_since = version
-        is_limited = level >= EXPECTED_VOTERS_LEVEL and not self.is_spread
         # Sorted, because a restarted replica has loaded these records in another order.
         for _, expected in sorted(self.expected.items()):
             if expected.replaces == member.identity:
-                # The node will join as an additional member, which the limit has not counted.
-                if is_limited and self._count_voters(self.expected.values()) >= VOTERS_MAX:
-                    expected.learner = True
-                expected.replaces = 0
+                self._make_additional(expected)
         for placement in self.placements.values():
             if immediately and placement.group != CATALOG_GROUP:
                 _unseat(placement, member.identity, version)
         self._finish_removal(member, version)
+
+    def _make_additional(self, expected: ExpectedMember) -> None:
+        """Turn a pending replacement into an additional member, which the limit has not counted."""
+        if not self.is_spread and self._count_voters(self.expected.values()) >= VOTERS_MAX:
+            expected.learner = True
+        expected.replaces = 0
 
     def place(self, command: PlaceGroup, version: int) -> None:
         """Replace a partition's seats, unless they have changed since `command` was made."""

@@ -209,7 +209,7 @@ class PeerLinks:
                     continue
                 payload: Payload = tuple(packet)
                 if self.generator.random() < self.options.encode_frames:
-                    payload = encode_envelopes(packet, stream.uses_layouts)
+                    payload = encode_envelopes(packet)
                 self.network.send(source, target, PeerFrame(link.number, payload))
         if stream.is_closed:
             self._end(link, end, None)

@@ -10,8 +10,7 @@
 4. ``checks.py`` makes it yield to earlier requests for its keys, and then rejects it if
 
    - its user lacks a permission (``auth/authorizer.py``),
-   - it is invalid, or a delete that must pause on a full disk (``StateMachine.admit``),
-   - it needs a higher feature level (``levels.py``), or
+   - it is invalid, or a delete that must pause on a full disk (``StateMachine.admit``), or
    - it needs space that the disks or the quota do not allow (``space.py``).
 
 5. ``pacing.py`` rejects it if it is wrongly marked as urgent, or adds keys with a TTL faster than

@@ -17,6 +17,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.credentials.passwords import hash_password, verify_password
+from kvorum_proto.levels import COLON_NAMES_LEVEL
 from kvorum_server.auth.accounts import REMOVED_USERS_MAX, AccountTable
 from kvorum_server.auth.tokens import Identity, InvalidToken, make_token, read_token
 from kvorum_server.state_machine import CatalogRejection
@@ -103,7 +104,15 @@ def test_repeated_command_is_idempotent(cluster: Cluster) -> None:
     cluster.assert_rejected("user 'bob' already exists", add_user=AddUser(name="bob"))
 
 
-@pytest.mark.parametrize("name", ["", " ann", "a:b", "a\nb", "x" * 65])
+@pytest.mark.parametrize("kind", ["user", "role"])
+def test_name_with_a_colon_requires_its_level(kind: str) -> None:
+    table, command = AccountTable(), Submission(**{f"add_{kind}": {"name": "a:b"}})
+    with pytest.raises(CatalogRejection, match=f"not a valid {kind} name"):
+        table.change(command, 1, level=COLON_NAMES_LEVEL - 1)
+    table.change(command, 2, level=COLON_NAMES_LEVEL)
+
+
+@pytest.mark.parametrize("name", ["", " ann", "a\nb", "x" * 65])
 def test_invalid_names_are_rejected(cluster: Cluster, name: str) -> None:
     cluster.assert_rejected("not a valid user name", add_user=AddUser(name=name))
     cluster.assert_rejected("not a valid role name", add_role=AddRole(name=name))
@@ -230,11 +239,10 @@ def test_modified_token_is_rejected(guarded: Cluster) -> None:
             read_token(guarded.accounts, token[:position] + other + token[position + 1 :], 1)
 
 
-@pytest.mark.parametrize(("level", "name"), [(6, "#2"), (7, "user2")])
-def test_latest_removed_users_keep_their_names_from_level_7(level: int, name: str) -> None:
+def test_latest_removed_users_keep_their_names() -> None:
     table = AccountTable()
     for number in range(1, REMOVED_USERS_MAX + 2):
-        table.change(Submission(add_user=AddUser(name=f"user{number}")), 1, level=level)
-        table.change(Submission(remove_user=RemoveUser(name=f"user{number}")), 1, level=level)
-    assert (table.author_name(1), table.author_name(2)) == ("#1", name)
+        table.change(Submission(add_user=AddUser(name=f"user{number}")), 1)
+        table.change(Submission(remove_user=RemoveUser(name=f"user{number}")), 1)
+    assert (table.author_name(1), table.author_name(2)) == ("#1", "user2")
     assert table.name_of(2) is None, "the tokens of a removed user stay invalid"

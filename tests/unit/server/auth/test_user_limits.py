@@ -7,7 +7,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ServerHello, WatchCreate
-from kvorum_proto.levels import USER_LIMITS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import ADMIN_SHARE
@@ -132,16 +132,13 @@ def test_put_with_ttl_at_the_user_limit_may_replace_only_its_own_lease() -> None
     assert counts(node) == (0, 2)
 
 
-@pytest.mark.parametrize(("level", "leases"), [(USER_LIMITS_LEVEL - 1, 2), (USER_LIMITS_LEVEL, 1)])
-def test_apply_obeys_the_limit_in_the_entry_and_not_its_own_options(
-    level: int, leases: int
-) -> None:
+def test_apply_obeys_the_limit_in_the_entry_and_not_its_own_options() -> None:
     config = replace(GUARDED, user_leases_max=100)
     machine = KvMachine(space=1, overlay=Overlay(MemoryEngine()), config=config, group=GROUP)
     command = grant()
     command.principal, command.limits.leases_max = BOB.number, 1
-    machine.apply(Entry(1, 1, EntryKind.COMMANDS, 0, level, encoded(command, command)))
-    assert machine.status().leases == leases
+    machine.apply(Entry(1, 1, EntryKind.COMMANDS, 0, FEATURE_LEVEL, encoded(command, command)))
+    assert machine.status().leases == 1
 
 
 def test_ownerless_lease_without_keys_requires_a_write_permission() -> None:

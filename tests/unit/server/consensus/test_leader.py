@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.health import LOST_PROBES_MAX
@@ -96,7 +97,7 @@ def elected_leader(
 
 def test_new_leader_appends_no_op() -> None:
     _, output = elected_leader()
-    no_op = Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")
+    no_op = Entry(1, 1, EntryKind.NO_OP, 0, OLDEST_LEVEL, b"")
     request = AppendRequest(1, 0, 0, (no_op,), 0)
     assert output.messages == [(2, request), (3, request)]
 

@@ -4,12 +4,12 @@ import asyncio
 
 from kvorum_server.gateway.local_commits import LocalCommits
 from kvorum_server.types import AppendRequest
-from tests.unit.server.multigroup.follower_read_setup import cluster_at, drop
+from tests.unit.server.multigroup.follower_read_setup import cluster_with_key, drop
 from tests.unit.server.multigroup.manager_setup import GROUP, put
 
 
 async def test_reported_write_is_applied_without_the_leader():
-    leader, follower, _ = cluster_at(7).machines
+    leader, follower, _ = cluster_with_key().machines
     consensus = leader.manager.replicas[GROUP].consensus
     commits = LocalCommits(follower.manager.replicas, follower.turn)
     await commits.report(GROUP, consensus.term, consensus.commit)
@@ -18,7 +18,7 @@ async def test_reported_write_is_applied_without_the_leader():
 
 
 async def test_follower_without_the_entry_delays_only_one_response():
-    cluster = cluster_at(7)
+    cluster = cluster_with_key()
     leader, follower, _ = cluster.machines
     drop(cluster, AppendRequest)
     leader.propose(put(b"missed"))

@@ -3,7 +3,6 @@
 import dataclasses
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.events import (
@@ -29,8 +28,7 @@ class Guarded:
 
     def __init__(self, config: Config = GUARDED) -> None:
         self.machine = alone(config)
-        self.machine.tick(10)  # the node reports its supported feature level
-        self.change(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL))
+        self.machine.tick(10)
         self.change(add_role=wire.AddRole(name="admin"))
         everything = wire.Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)
         capabilities = ["users", "members", "status", "backup"]

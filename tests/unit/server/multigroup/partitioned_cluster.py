@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
 from kvorum_server.config import Config
 from kvorum_server.events import (
@@ -17,7 +18,6 @@ from kvorum_server.types import (
     GroupId,
     NodeId,
 )
-from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
@@ -31,8 +31,6 @@ PARTITIONS = 4
 REPLICAS = 3
 TIMEOUT_TICKS = 1200
 QUICK = replace(CONFIG, preferred_leader_wait_ms=200, node_absence_ms_max=3000)
-
-RAISE_LEVEL = wire.Submission(raise_level=wire.RaiseLevel(level=6))
 
 
 class PartitionedCluster(Trio):
@@ -126,18 +124,14 @@ def running(partitions: int) -> PartitionedCluster:
     cluster = PartitionedCluster(partitions)
     cluster.until(lambda: cluster.leader(CATALOG_GROUP) is not None)
     cluster.tick(200)
-    cluster.submit(RAISE_LEVEL)
     return cluster
 
 
-def catalog_of(zones: str, *, replicas: int, partitions: int = 1, level: int = 6) -> Catalog:
+def catalog_of(zones: str, *, replicas: int, partitions: int = 1) -> Catalog:
     """Return the catalog of a new cluster with one node for each letter of `zones`."""
     members = [
         InitialMember(identity=n, name=f"n{n}", zone=zone) for n, zone in enumerate(zones, 1)
     ]
-    catalog = Catalog()
-    catalog.engine = MemoryEngine()
-    catalog.restart(
-        Bootstrap(members=members, partitions=partitions, replicas=replicas, level=level)
+    return Catalog(
+        Bootstrap(members=members, partitions=partitions, replicas=replicas, level=FEATURE_LEVEL)
     )
-    return catalog

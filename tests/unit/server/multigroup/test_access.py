@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.levels import FEATURE_LEVEL, USERS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.events import (
     PeerConnected,
@@ -169,15 +169,8 @@ def test_enabling_auth_without_tls_is_rejected() -> None:
     (request,) = machine.request()
     enable = wire.Submission(set_auth=wire.SetAuth(enabled=True))
     machine.tick(10)
-    machine.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(raised())))
-    machine.settle()
-    (request,) = machine.request()
     machine.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(enable)))
     assert "nodes need TLS" in machine.error(request).message
-
-
-def raised() -> wire.Submission:
-    return wire.Submission(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL))
 
 
 def test_enabling_auth_with_unreachable_node_is_rejected() -> None:
@@ -186,30 +179,24 @@ def test_enabling_auth_with_unreachable_node_is_rejected() -> None:
     cluster.elect(leader)
     cluster.tick(20)
     leader.turn(PeerDisconnected(away.identity))
-    for command in (raised(), wire.Submission(set_auth=wire.SetAuth(enabled=True))):
-        (request,) = leader.request()
-        leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
-        cluster.settle()
+    command = wire.Submission(set_auth=wire.SetAuth(enabled=True))
+    (request,) = leader.request()
+    leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
+    cluster.settle()
     assert "n3 cannot be reached" in leader.error(request).message
 
 
-@pytest.mark.parametrize(
-    ("accepts_plaintext", "reason"),
-    [(True, "n3 still accepts connections without TLS"), (None, "n3 runs an older release")],
-)
-def test_enabling_auth_with_a_follower_not_known_to_be_strict_is_rejected(
-    accepts_plaintext: bool | None, reason: str
-) -> None:
+def test_enabling_auth_with_a_follower_that_accepts_plaintext_is_rejected() -> None:
     cluster = Trio(GUARDED)
     leader, _, follower = cluster.machines
     cluster.elect(leader)
     cluster.tick(20)
-    leader.turn(PeerConnected(follower.identity, accepts_plaintext))
-    for command in (raised(), wire.Submission(set_auth=wire.SetAuth(enabled=True))):
-        (request,) = leader.request()
-        leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
-        cluster.settle()
-    assert reason in leader.error(request).message
+    leader.turn(PeerConnected(follower.identity, accepts_plaintext=True))
+    command = wire.Submission(set_auth=wire.SetAuth(enabled=True))
+    (request,) = leader.request()
+    leader.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))
+    cluster.settle()
+    assert "n3 still accepts connections without TLS" in leader.error(request).message
 
 
 # --- Watches ---
@@ -270,7 +257,7 @@ def test_session_is_usable_by_owner_only(node: Guarded) -> None:
 @pytest.mark.parametrize("restarted", [False, True])
 def test_state_created_before_auth_belongs_to_first_user(restarted: bool) -> None:
     harness = Harness()
-    harness.level = USERS_LEVEL
+    harness.level = FEATURE_LEVEL
     session = harness.open_session()
     lease = harness.do(wire.Submission(lease_grant=wire.LeaseGrant(ttl_ms=60_000)))
     renewal = wire.Submission(

@@ -3,7 +3,6 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.levels import TXN_QUERY_LEVEL
 from kvorum_server.events import CommitReported
 from kvorum_server.types import (
     AppendRequest,
@@ -11,7 +10,7 @@ from kvorum_server.types import (
     ReadIndexRequest,
     ReadIndexResponse,
 )
-from tests.unit.server.multigroup.follower_read_setup import cluster_at, drop
+from tests.unit.server.multigroup.follower_read_setup import cluster_with_key, drop
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, put
 
 GET = wire.Query(get=wire.Get(key=b"k"), any_replica=True)
@@ -26,7 +25,7 @@ def answer(cluster, machine, query):
 
 @pytest.mark.parametrize(("count", "needs_round"), [(3, False), (5, True)])
 def test_follower_serves_acknowledged_write_without_a_tick(count, needs_round):
-    cluster, kinds = cluster_at(6, count), set()
+    cluster, kinds = cluster_with_key(count), set()
     follower = cluster.machines[1]
     assert follower.value(b"k") is None
     cluster.message_filter = lambda sent: kinds.update(type(s[2].message) for s in sent) or sent
@@ -36,7 +35,7 @@ def test_follower_serves_acknowledged_write_without_a_tick(count, needs_round):
 
 @pytest.mark.parametrize(("later_terms", "value"), [(0, b"v"), (1, None)])
 def test_reported_commit_is_applied_only_in_the_term_of_the_follower(later_terms, value):
-    cluster = cluster_at(6)
+    cluster = cluster_with_key()
     leader, follower = cluster.machines[0].manager.replicas[GROUP].consensus, cluster.machines[1]
     cluster.message_filter = lambda sent: []
     follower.turn(CommitReported(GROUP, leader.term + later_terms, leader.commit, is_awaited=True))
@@ -45,7 +44,7 @@ def test_reported_commit_is_applied_only_in_the_term_of_the_follower(later_terms
 
 
 def test_commit_reported_before_its_entry_arrives_is_remembered():
-    cluster = cluster_at(6)
+    cluster = cluster_with_key()
     leader, follower = cluster.machines[0].manager.replicas[GROUP].consensus, cluster.machines[1]
     index, consensus = leader.commit + 1, follower.manager.replicas[GROUP].consensus
     follower.turn(CommitReported(GROUP, leader.term, index, is_awaited=False))
@@ -56,7 +55,7 @@ def test_commit_reported_before_its_entry_arrives_is_remembered():
 
 
 def test_reads_behind_a_request_share_the_next_one():
-    cluster, sent = cluster_at(6), []
+    cluster, sent = cluster_with_key(), []
     follower = cluster.machines[1]
     cluster.message_filter = lambda batch: sent.extend(batch) or batch
     requests = [follower.ask(GET)[0] for _ in range(4)]
@@ -66,17 +65,16 @@ def test_reads_behind_a_request_share_the_next_one():
 
 
 @pytest.mark.parametrize(
-    ("level", "query"),
+    "query",
     [
-        (5, GET),
-        (6, wire.Query(get=GET.get)),
-        (6, wire.Query(get=GET.get, any_replica=True, asked_at=1)),
-        (6, wire.Query(get=GET.get, any_replica=True, consistency=wire.Query.OPTIMISTIC)),
-        (6, wire.Query(lease=wire.LeaseQuery(lease=1), any_replica=True)),
+        wire.Query(get=GET.get),
+        wire.Query(get=GET.get, any_replica=True, asked_at=1),
+        wire.Query(get=GET.get, any_replica=True, consistency=wire.Query.OPTIMISTIC),
+        wire.Query(lease=wire.LeaseQuery(lease=1), any_replica=True),
     ],
 )
-def test_follower_redirects_query_that_needs_the_leader(level, query):
-    follower = cluster_at(level).machines[1]
+def test_follower_redirects_query_that_needs_the_leader(query):
+    follower = cluster_with_key().machines[1]
     (request,) = follower.ask(query)
     assert follower.error(request).code == wire.NOT_LEADER
     assert not follower.sent
@@ -84,7 +82,7 @@ def test_follower_redirects_query_that_needs_the_leader(level, query):
 
 @pytest.mark.parametrize("lost", [ReadIndexResponse, AppendRequest])
 def test_follower_redirects_read_after_lost_message(lost):
-    cluster = cluster_at(6)
+    cluster = cluster_with_key()
     leader, follower, _ = cluster.machines
     cluster.cut_off = {follower.identity}
     leader.propose(put(b"k", b"new"))
@@ -101,7 +99,7 @@ def test_follower_redirects_read_after_lost_message(lost):
 
 @pytest.mark.parametrize("node", [0, 1], ids=["leader", "follower"])
 def test_txn_query_returns_the_result_of_the_command_without_an_entry(node):
-    cluster = cluster_at(TXN_QUERY_LEVEL)
+    cluster = cluster_with_key()
     leader = cluster.machines[0]
     absent = wire.Compare(key=b"k", version=0)
     txn = wire.Txn(compares=[absent], failure=[READ, wire.Operation(txn=wire.Txn(success=[READ]))])
@@ -126,7 +124,7 @@ def test_txn_query_returns_the_result_of_the_command_without_an_entry(node):
     ],
 )
 def test_invalid_txn_query_is_rejected(operations, code):
-    cluster = cluster_at(6)
+    cluster = cluster_with_key()
     leader = cluster.machines[0]
     assert answer(cluster, leader, wire.Query(txn=wire.Txn(failure=operations))).error.code == code
     assert leader.value(b"k") == b"v"
@@ -134,7 +132,7 @@ def test_invalid_txn_query_is_rejected(operations, code):
 
 @pytest.mark.parametrize("query", [GET, wire.Query(txn=wire.Txn(success=[READ]), any_replica=True)])
 def test_locked_read_is_redirected_by_follower_and_waits_at_leader(query):
-    cluster = cluster_at(6)
+    cluster = cluster_with_key()
     leader, follower, _ = cluster.machines
     (opened,) = leader.propose(wire.Submission(session_open=wire.SessionOpen()))
     cluster.settle()

@@ -292,12 +292,27 @@ def run(machine: Machine, command: Submission) -> wire.Result:
     return machine.answers[request]
 
 
-def with_large_keys() -> Machine:
-    """Return a node at revision 9 with eight keys of 512 KiB, all attached to lease 7."""
+KEYS, KEY_BYTES, VALUE_BYTES = 1000, 100, 1000
+"""One command can delete these keys. The history copies their values, which are below 1 KiB."""
+LOADED = 1 + KEYS
+"""The revision after ``with_many_keys``."""
+
+
+def key_of(number: int) -> bytes:
+    return b"%0*d" % (KEY_BYTES, number)
+
+
+def with_many_keys(keys: int = KEYS) -> Machine:
+    """Return a node with keys of lease 7, whose deletion needs more space than one step has."""
     machine = alone(RESERVED)
     run(machine, Submission(lease_grant=wire.LeaseGrant(lease=7, ttl_ms=5000)))
-    for number in range(8):
-        run(machine, Submission(put=wire.Put(key=b"%d" % number, value=bytes(512 * KIB), lease=7)))
+    puts = (
+        wire.Put(key=key_of(number), value=bytes(VALUE_BYTES), lease=7) for number in range(keys)
+    )
+    for one in puts:
+        machine.propose(Submission(put=one))
+    machine.settle()
+    assert machine.replica.machine.status().revision == 1 + keys
     return machine
 
 
@@ -323,13 +338,13 @@ ALL_KEYS = wire.DeleteRange(key=b"0", range_end=b"9")
 def test_large_delete_on_full_disk_pauses_deletes_until_its_copies_are_gone(
     command: Submission | None,
 ) -> None:
-    machine = with_large_keys()
-    run(machine, Submission(compact=Compact(revision=9)))
+    machine = with_many_keys()
+    run(machine, Submission(compact=Compact(revision=LOADED)))
     machine.free_bytes = 999
     machine.tick()
     if command is not None:
         run(machine, command)
-    while machine.value(b"7") is not None:
+    while machine.value(key_of(KEYS - 1)) is not None:
         machine.tick()
     assert run(machine, delete(b"k")).error == PAUSED
     machine.tick(5)
@@ -339,29 +354,44 @@ def test_large_delete_on_full_disk_pauses_deletes_until_its_copies_are_gone(
 
 @pytest.mark.parametrize(
     ("free_bytes", "command"),
-    [(999, delete(b"0")), (PLENTY_BYTES, Submission(delete_range=ALL_KEYS))],
+    [(999, delete(key_of(0))), (PLENTY_BYTES, Submission(delete_range=ALL_KEYS))],
     ids=["small delete", "enough space"],
 )
 def test_delete_that_fits_keeps_the_history(free_bytes: int, command: Submission) -> None:
-    machine = with_large_keys()
-    run(machine, Submission(compact=Compact(revision=9)))
+    machine = with_many_keys()
+    run(machine, Submission(compact=Compact(revision=LOADED)))
     machine.free_bytes = free_bytes
     machine.tick()
     run(machine, command)
     machine.tick()
     machine.free_bytes = 999
     machine.tick(5)
-    assert machine.replica.machine.status().compacted_revision == 9
+    assert machine.replica.machine.status().compacted_revision == LOADED
+
+
+def test_delete_of_large_values_on_full_disk_copies_nothing_and_does_not_pause() -> None:
+    machine = alone(RESERVED)
+    for number in range(8):
+        run(machine, put(b"%d" % number, bytes(512 * KIB)))
+    run(machine, Submission(compact=Compact(revision=9)))
+    machine.free_bytes = 999
+    machine.tick()
+    run(machine, Submission(delete_range=ALL_KEYS))
+    assert machine.value(b"7") is None
+    assert history_bytes(machine) < KIB
+    assert run(machine, delete(b"k")).HasField("delete")
 
 
 def test_partial_compaction_on_full_disk_limits_its_copies() -> None:
-    machine = with_large_keys()
+    keys = 4 * KEYS
+    machine = with_many_keys(keys)
+    for _ in range(4):
+        deleted = run(machine, Submission(delete_range=ALL_KEYS)).delete_range
     machine.free_bytes = 999
-    run(machine, Submission(delete_range=ALL_KEYS))
     machine.tick()
-    run(machine, Submission(compact=Compact(revision=9)))
+    run(machine, Submission(compact=Compact(revision=1 + keys)))
     machine.tick(10)
     assert history_bytes(machine) < 3 * 512 * KIB
-    run(machine, Submission(compact=Compact(revision=10)))
+    run(machine, Submission(compact=Compact(revision=deleted.revision)))
     machine.tick(10)
     assert history_bytes(machine) == 0

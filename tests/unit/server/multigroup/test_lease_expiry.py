@@ -60,14 +60,14 @@ def test_lease_renewed_in_its_expiry_turn_survives() -> None:
     assert (remaining(machine, 5), remaining(machine, 6)) == (TTL_MS, 0)
 
 
-def test_large_lease_expires_in_steps() -> None:
+def test_lease_beyond_the_range_limit_expires_in_one_revision() -> None:
     machine = alone(Config(segment_bytes=64 * 1024, range_keys_max=2))
     machine.propose(grant(5), *(leased(b"%d" % n, 5) for n in range(5)), put(b"free"))
     machine.settle()
+    revision = machine.replica.machine.status().revision
     machine.tick(TICKS)
-    assert [machine.value(b"%d" % n) for n in range(5)] == [None, None, b"", b"", b""]
-    machine.tick(2)
     assert [machine.value(b"%d" % n) for n in range(5)] == [None] * 5
+    assert machine.replica.machine.status().revision == revision + 1
     assert machine.value(b"free") == b"v"
 
 

@@ -2,12 +2,9 @@
 
 import pytest
 
-from kvorum_proto.command_pb2 import Submission
-from kvorum_proto.levels import FITNESS_LEVEL
 from kvorum_server.config import Config
-from kvorum_server.events import PeerDisconnected, Proposed
-from kvorum_server.types import CATALOG_GROUP
-from tests.unit.server.multigroup.manager_setup import CLIENT, encoded, trio
+from kvorum_server.events import PeerDisconnected
+from tests.unit.server.multigroup.manager_setup import trio
 
 CONFIG = Config(tick_ms=100, heartbeat_ticks=1, election_ticks_min=5, election_ticks_max=10)
 TIMEOUT_TICKS = CONFIG.election_ticks_max
@@ -15,11 +12,7 @@ TIMEOUT_TICKS = CONFIG.election_ticks_max
 
 def settled_trio():
     cluster = trio(CONFIG)
-    cluster.tick(2 * TIMEOUT_TICKS)
-    leader = cluster.machines[0]
-    command = encoded(Submission(raise_level={"level": FITNESS_LEVEL}))
-    leader.turn(Proposed(CLIENT, CATALOG_GROUP, leader.request(), command))
-    cluster.tick(8 * TIMEOUT_TICKS)
+    cluster.tick(10 * TIMEOUT_TICKS)
     assert [len(machine.manager.fitness.own.links) for machine in cluster.machines] == [2, 2, 2]
     return cluster
 

@@ -9,7 +9,6 @@ from kvorum_server.node.status import group_status
 from kvorum_server.placement.roster import Roster
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.server.multigroup.partitioned_cluster import (
-    RAISE_LEVEL,
     PartitionedCluster,
     catalog_of,
     running,
@@ -78,11 +77,9 @@ def test_lowering_keeps_the_replicas_that_already_vote() -> None:
     assert voters(catalog.machine.roster, 1) == [1, 2, 3]
 
 
-@pytest.mark.parametrize(
-    ("level", "name", "remaining"), [(6, "n2", [1, 3, 5]), (6, "n4", [1, 2, 3]), (5, "n2", [1, 3])]
-)
-def test_replica_of_a_removed_member_moves_to_an_unused_one(level, name, remaining) -> None:
-    catalog = catalog_of("abcab", replicas=3, level=level)
+@pytest.mark.parametrize(("name", "remaining"), [("n2", [1, 3, 5]), ("n4", [1, 2, 3])])
+def test_replica_of_a_removed_member_moves_to_an_unused_one(name, remaining) -> None:
+    catalog = catalog_of("abcab", replicas=3)
     catalog.do(wire.Submission(remove_member=wire.RemoveMember(name=name)))
     assert voters(catalog.machine.roster, 1) == remaining
 
@@ -97,20 +94,15 @@ def test_requested_number_limits_removals_and_survives_a_recovery() -> None:
     assert catalog.machine.replicas == 5
 
 
-def test_catalog_has_seven_voters_for_seven_replicas_from_level_6() -> None:
+def test_catalog_has_seven_voters_for_seven_replicas() -> None:
     new, raised = catalog_of("a" * 8, replicas=7), catalog_of("a" * 8, replicas=3)
-    upgraded = catalog_of("a" * 8, replicas=7, level=5)
 
     def sizes() -> list[int]:
-        return [len(voters(one.machine.roster, CATALOG_GROUP)) for one in (new, raised, upgraded)]
+        return [len(voters(one.machine.roster, CATALOG_GROUP)) for one in (new, raised)]
 
-    for n in range(1, 9):
-        member = wire.SetMember(identity=n, name=f"n{n}", supported_level=6)
-        upgraded.do(wire.Submission(set_member=member))
-    assert sizes() == [7, 5, 5]
+    assert sizes() == [7, 5]
     raised.do(set_replicas(7))
-    upgraded.do(RAISE_LEVEL)
-    assert sizes() == [7, 7, 7]
+    assert sizes() == [7, 7]
 
 
 def test_leader_does_not_report_a_voter_with_a_full_disk_as_spare() -> None:

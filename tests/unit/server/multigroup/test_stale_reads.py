@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.events import Proposed, Queried, Stopping
 from kvorum_server.multigroup.access import STALE_MS_MAX
@@ -97,7 +96,6 @@ def guarded() -> Trio:
     everything = wire.Grant(key=b"\x01", range_end=b"\x00", read=True, write=True)
     role = wire.ChangeRole(name="admin", granted=[everything], capabilities_granted=["users"])
     for command in (
-        wire.Submission(raise_level=wire.RaiseLevel(level=FEATURE_LEVEL)),
         wire.Submission(add_role=wire.AddRole(name="admin")),
         wire.Submission(change_role=role),
         wire.Submission(add_user=wire.AddUser(name="ann", roles=["admin"])),

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum_proto.levels import FITNESS_LEVEL
 from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Received, Ticked
 from kvorum_server.multigroup.membership import IDLE_REPORT_TICKS, REPORT_TICKS
@@ -77,7 +76,7 @@ def test_heartbeats_of_one_group_do_not_delay_election_of_another(later: int) ->
 
 def test_idle_follower_keeps_its_links_with_a_short_election_timeout() -> None:
     config = replace(CONFIG, heartbeat_ticks=1, election_ticks_min=9, election_ticks_max=12)
-    cluster = trio(replace(config, initial_level=FITNESS_LEVEL))
+    cluster = trio(config)
     leader, follower, _ = cluster.machines
     cluster.tick(2 * IDLE_REPORT_TICKS)
     for _ in range(3 * IDLE_REPORT_TICKS):

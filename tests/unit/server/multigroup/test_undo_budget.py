@@ -7,7 +7,7 @@ import pytest
 from kvorum_server.multigroup.space import SHORTAGE_MS
 from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put
 
-SHORT = replace(CONFIG, history_revisions_max=2, initial_level=7)
+SHORT = replace(CONFIG, history_revisions_max=2)
 
 
 def write(machine, keys):

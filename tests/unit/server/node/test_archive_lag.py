@@ -6,7 +6,6 @@ import pytest
 
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import RecordArchive, Submission
-from kvorum_proto.levels import ARCHIVE_LEVEL, ARCHIVE_REPORTS_LEVEL
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.auth.permission_checks import authorize_catalog_command
 from kvorum_server.clients.hello import HelloCache
@@ -16,7 +15,7 @@ from kvorum_server.placement.archive_reports import ARCHIVES_MAX, REPORT_BYTES_M
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.server.auth.permissions_setup import permissions
 from tests.unit.server.multigroup.manager_setup import CLIENT, CONFIG, Machine, encoded
-from tests.unit.server.node.backup_times_setup import NOW, YEAR, catalog_of, node_at
+from tests.unit.server.node.backup_times_setup import NOW, YEAR, catalog_of, settled_node
 
 
 def report(at: float, interval: float = 10, **fields: object) -> Submission:
@@ -48,7 +47,7 @@ def lag_of(machine: Machine) -> float | None:
 
 
 def test_report_survives_restart_until_it_is_deleted() -> None:
-    machine = node_at(ARCHIVE_LEVEL)
+    machine = settled_node()
     assert lag_of(machine) is None
     send(machine, report(NOW - 500))
     machine.start()
@@ -59,7 +58,7 @@ def test_report_survives_restart_until_it_is_deleted() -> None:
 
 
 def test_report_from_the_future_ages_and_is_replaced() -> None:
-    machine = node_at(ARCHIVE_LEVEL)
+    machine = settled_node()
     send(machine, report(NOW + YEAR))
     machine.tick(20_000 // CONFIG.tick_ms)
     assert lag_of(machine) == pytest.approx(20, abs=1)
@@ -68,7 +67,7 @@ def test_report_from_the_future_ages_and_is_replaced() -> None:
 
 
 def test_report_changes_neither_routing_nor_accounts() -> None:
-    machine = node_at(ARCHIVE_LEVEL)
+    machine = settled_node()
     cache = HelloCache(machine.manager, "n1", 1000)
     before = cache.hello.table.version, catalog_of(machine).accounts.version
     send(machine, report(NOW))
@@ -76,15 +75,9 @@ def test_report_changes_neither_routing_nor_accounts() -> None:
     assert (cache.hello.table.version, catalog_of(machine).accounts.version) == before
 
 
-def test_report_below_level_7_is_rejected() -> None:
-    machine = node_at(ARCHIVE_LEVEL - 1)
-    assert "'kvorum cluster level 7'" in machine.error(send(machine, report(NOW))).message
-    assert lag_of(machine) is None
-
-
 @pytest.mark.parametrize("interval", [0, -1, math.inf, math.nan])
 def test_report_with_invalid_interval_is_rejected(interval: float) -> None:
-    machine = node_at(ARCHIVE_LEVEL)
+    machine = settled_node()
     assert "must be positive" in machine.error(send(machine, report(NOW, interval))).message
 
 
@@ -102,7 +95,7 @@ def test_only_the_deletion_of_a_report_is_audited() -> None:
 
 
 def test_each_archive_keeps_its_report_until_it_is_deleted() -> None:
-    machine = node_at(ARCHIVE_REPORTS_LEVEL)
+    machine = settled_node()
     send(machine, report(NOW - 500, location="/a"))
     send(machine, report(NOW - 600, 300, location="/b"))
     send(machine, report(NOW - 100, location="/c"))
@@ -116,16 +109,8 @@ def test_each_archive_keeps_its_report_until_it_is_deleted() -> None:
     assert lags_of(machine) == {}
 
 
-def test_report_below_level_8_is_stored_without_the_new_fields() -> None:
-    machine = node_at(ARCHIVE_LEVEL)
-    send(machine, report(NOW, location="/a", keep_us=1, damage="x", damage_us=1 << 60))
-    (stored,) = catalog_of(machine).archives.by_location.values()
-    names = [field.name for field, _ in stored.ListFields()]
-    assert names == ["time_us", "interval_seconds", "log_time"]
-
-
 def test_unnamed_report_is_replaced_only_by_a_new_archive() -> None:
-    machine = node_at(ARCHIVE_REPORTS_LEVEL)
+    machine = settled_node()
     send(machine, report(NOW - 500))
     send(machine, report(NOW - 100, location="/a"))
     assert lags_of(machine) == {"/a": 100}
@@ -140,7 +125,7 @@ def test_damage_and_gap_are_kept_for_the_retention() -> None:
         (archive,) = status_of(machine).archives
         return archive.damage, archive.gap_end
 
-    machine, now_us = node_at(ARCHIVE_REPORTS_LEVEL), int(NOW * 1e6)
+    machine, now_us = settled_node(), int(NOW * 1e6)
     assert findings_after(0, damage="lost", damage_us=now_us) == ("lost", 0)
     assert findings_after(10, gap_end_us=now_us + 10_000_000) == ("lost", NOW + 10)
     assert findings_after(99) == ("lost", NOW + 10)
@@ -149,7 +134,7 @@ def test_damage_and_gap_are_kept_for_the_retention() -> None:
 
 
 def test_reports_are_limited_in_number_and_size() -> None:
-    machine = node_at(ARCHIVE_REPORTS_LEVEL)
+    machine = settled_node()
     for number in (*range(ARCHIVES_MAX), 0, ARCHIVES_MAX):
         send(machine, report(NOW, location=f"/{number}"))
     assert set(lags_of(machine)) == {f"/{n}" for n in range(ARCHIVES_MAX + 1) if n != 1}

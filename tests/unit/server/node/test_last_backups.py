@@ -1,7 +1,7 @@
 """Tests for how the time of each partition's last backup is stored and reported.
 
-The node that serves a backup writes the time to ``backups.json``. From feature level 5 on, the time
-is also replicated to all nodes.
+The node that serves a backup writes the time to ``backups.json``. The time is also replicated to
+all nodes.
 """
 
 import math
@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.command_pb2 import INVALID_REQUEST, RecordBackup, Submission
-from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_server.events import Proposed
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.node.backup_times import CORRECTION_SECONDS
@@ -23,7 +22,7 @@ from tests.unit.server.multigroup.manager_setup import (
     Machine,
     encoded,
 )
-from tests.unit.server.node.backup_times_setup import NOW, YEAR, catalog_of, node_at
+from tests.unit.server.node.backup_times_setup import NOW, YEAR, catalog_of, settled_node
 
 
 def send(machine: Machine, *records: RecordBackup) -> None:
@@ -43,7 +42,7 @@ def test_file_survives_restart_and_corrupt_file_is_ignored(tmp_path: Path) -> No
 
 
 def test_recorded_backup_is_known_without_the_file_after_a_restart(tmp_path: Path) -> None:
-    machine, backups = node_at(), LastBackups(tmp_path)
+    machine, backups = settled_node(), LastBackups(tmp_path)
     backups.note(GROUP, NOW)
     send(machine, *backups.unrecorded(catalog_of(machine), NOW))
     assert backups.unrecorded(catalog_of(machine), NOW) == []
@@ -52,17 +51,8 @@ def test_recorded_backup_is_known_without_the_file_after_a_restart(tmp_path: Pat
     assert LastBackups(tmp_path / "other").latest(GROUP, catalog_of(machine), NOW) == NOW
 
 
-def test_backup_below_level_5_is_known_only_from_the_file(tmp_path: Path) -> None:
-    machine, backups = node_at(BACKUP_TIMES_LEVEL - 1), LastBackups(tmp_path)
-    backups.note(GROUP, NOW)
-    assert backups.unrecorded(catalog_of(machine), NOW) == []
-    assert backups.latest(GROUP, catalog_of(machine), NOW) == NOW
-    send(machine, RecordBackup(group=GROUP, at=NOW))
-    assert catalog_of(machine).backups == {}
-
-
 def test_earlier_and_invalid_records_change_nothing() -> None:
-    machine = node_at()
+    machine = settled_node()
     send(
         machine,
         RecordBackup(group=GROUP, at=NOW),
@@ -77,13 +67,13 @@ def test_earlier_and_invalid_records_change_nothing() -> None:
 @pytest.mark.parametrize("content", ['{"1": NaN}', '{"1": 1e30}', '{"1": -5}', '{"-1": 5}'])
 def test_implausible_file_is_neither_reported_nor_sent(content: str, tmp_path: Path) -> None:
     (tmp_path / BACKUPS_FILE).write_text(content)
-    backups, catalog = LastBackups(tmp_path), catalog_of(node_at())
+    backups, catalog = LastBackups(tmp_path), catalog_of(settled_node())
     assert backups.latest(GROUP, catalog, NOW) == 0
     assert backups.unrecorded(catalog, NOW) == []
 
 
 def test_time_from_a_wrong_clock_is_ignored_and_replaced_by_the_next_backup(tmp_path: Path) -> None:
-    machine, backups = node_at(), LastBackups(tmp_path)
+    machine, backups = settled_node(), LastBackups(tmp_path)
     send(machine, RecordBackup(group=GROUP, at=NOW + YEAR))
     catalog = catalog_of(machine)
     assert backups.latest(GROUP, catalog, NOW) == 0
@@ -94,7 +84,7 @@ def test_time_from_a_wrong_clock_is_ignored_and_replaced_by_the_next_backup(tmp_
 
 
 def test_record_from_a_client_is_rejected() -> None:
-    machine = node_at()
+    machine = settled_node()
     ids = machine.request()
     command = Submission(record_backup=RecordBackup(group=GROUP, at=NOW))
     machine.turn(Proposed(CLIENT, CATALOG_GROUP, ids, encoded(command)))

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.config import Config
 from kvorum_server.events import Event
@@ -31,7 +32,9 @@ class Node:
     def __init__(
         self, bootstrap: Bootstrap | None = CLUSTER, name: str = "n1", identity: int = 5
     ) -> None:
-        self.myself = LocalNode(name, identity, 1, 1, HASH, bootstrap, address=f"{name}:7400")
+        self.myself = LocalNode(
+            name, identity, 1, FEATURE_LEVEL, HASH, bootstrap, address=f"{name}:7400"
+        )
         self.events: list[Event] = []
         self.dialled: list[str] = []
         self.expelled: list[str] = []

@@ -231,12 +231,11 @@ def test_malformed_layout_is_rejected_with_reason(frame):
         decode_frame(frame)
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_only_a_peer_of_wire_version_2_gets_fixed_layouts(version):
-    stream = PeerStream(peer_pb2.PeerHello(wire_version_max=version), lambda peer, frame: None)
+def test_single_heartbeat_is_sent_in_a_fixed_layout():
+    stream = PeerStream(peer_pb2.PeerHello(), lambda peer, frame: None)
     stream.put([Envelope(1, 2, 3, HeartbeatRequest(4, 5))], 0)
     (frame,) = stream.frames()
-    assert has_layout(frame) == (version == 2)
+    assert has_layout(frame)
 
 
 def entry(index: int, kind: int, payload: bytes = b"") -> peer_pb2.Entry:

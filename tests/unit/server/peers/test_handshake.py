@@ -4,6 +4,7 @@ import dataclasses
 
 import pytest
 
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerHello
 from kvorum_server.peers.handshake import HandshakeRejected, LocalNode, NotExpected, validate_hello
 from kvorum_server.types import Contact
@@ -14,7 +15,7 @@ CERTIFICATE = Bootstrap(
     members=[InitialMember(identity=identity, name=f"n{identity}") for identity in (1, 2, 3)],
     initial_cluster_hash=HASH,
 )
-FRESH = LocalNode("n1", 1, 1, 1, HASH, None)
+FRESH = LocalNode("n1", 1, 1, FEATURE_LEVEL, HASH, None)
 MEMBER = dataclasses.replace(FRESH, bootstrap=CERTIFICATE)
 RECOVERED = dataclasses.replace(
     FRESH, bootstrap=Bootstrap(cluster_id=b"\xbb" * 16, recovered_from=CERTIFICATE.cluster_id)
@@ -52,9 +53,9 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
         (
             MEMBER,
             hello(wire_version_min=3, wire_version_max=4),
-            "n2 supports wire protocol versions 3 to 4",
+            "n2 requires wire protocol version 3, .* upgrade kvorum-server on n1",
         ),
-        (MEMBER, hello(wire_version_min=0, wire_version_max=0), "upgrade the older node"),
+        (MEMBER, hello(wire_version_max=1), "n2 runs a release that is too old .*; stop all nodes"),
         (FRESH, hello(FRESH, identity=1), "n1 and n2 have the same identity.*a copy of the other"),
         (
             FRESH,
@@ -85,9 +86,9 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
             "the node n2 was removed .* another node now has its name",
         ),
         (
-            dataclasses.replace(MEMBER, level=2, expected=frozenset({"n4"})),
-            hello(FRESH, name="n4", identity=4, joining=True),
-            "at feature level 2, but n4 supports only level 1; upgrade kvorum-server",
+            dataclasses.replace(MEMBER, level=FEATURE_LEVEL, expected=frozenset({"n4"})),
+            hello(FRESH, name="n4", identity=4, joining=True, supported_level=OLDEST_LEVEL),
+            f"{FEATURE_LEVEL}, but n4 supports only level {OLDEST_LEVEL}; upgrade kvorum-server",
         ),
     ],
 )

@@ -23,7 +23,7 @@ FOREIGN = Bootstrap(cluster_id=b"another", members=CLUSTER.members)
 
 def hello(name: str, identity: int, **changes: object) -> bytes:
     """Return the first frame of a member whose host is its name."""
-    other = LocalNode(name, identity, 1, 1, HASH, CLUSTER, address=f"{name}:7400")
+    other = LocalNode(name, identity, 1, FEATURE_LEVEL, HASH, CLUSTER, address=f"{name}:7400")
     other = dataclasses.replace(other, **changes)  # type: ignore[arg-type]
     return PeerFrame(hello=other.hello()).SerializeToString()
 
@@ -111,19 +111,10 @@ def test_removal_notice_is_accepted_only_from_own_cluster(cluster: Bootstrap, st
 def test_removal_notice_reaches_a_node_that_dials_a_join_address() -> None:
     removed, member = Node(), Node(name="n2", identity=2)
     removed.others = [Contact(f"n{number}:7400", f"n{number}", number) for number in (2, 3, 4)]
-    removed.myself = dataclasses.replace(removed.myself, supported_level=FEATURE_LEVEL)
     removed.streams.refresh()
     member.myself = dataclasses.replace(member.myself, removed=frozenset({removed.myself.identity}))
     assert handshake(removed, Contact("n2:7400"), member) == (False, False)
     assert removed.expelled
-
-
-def test_removed_node_of_older_release_gets_stream_error() -> None:
-    member = Node()
-    member.myself = dataclasses.replace(member.myself, removed=frozenset({9}))
-    verdict = member.streams.accept(hello("n9", 9))
-    assert verdict.status == "FAILED_PRECONDITION"
-    assert "n9 was removed from the cluster of n1" in verdict.reason
 
 
 def test_unknown_member_is_dialled_after_its_hello() -> None:

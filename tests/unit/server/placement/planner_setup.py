@@ -101,7 +101,7 @@ class PlannedCluster:
     def join(self, identity: NodeId, *, learner: bool = False) -> None:
         name = f"n{identity // 11}"
         self.roster.add(AddMember(name=name, address=f"{name}:7400", learner=learner))
-        self.roster.join(JoinMember(identity=identity, name=name, supported_level=1), self.next())
+        self.roster.join(JoinMember(identity=identity, name=name), self.next())
         self.follow(CATALOG_GROUP)
 
     def drain(self, name: str, *, undo: bool = False) -> None:

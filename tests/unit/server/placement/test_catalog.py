@@ -16,24 +16,20 @@ from kvorum_proto.command_pb2 import (
     SetMember,
     Submission,
 )
-from kvorum_proto.levels import INITIAL_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
-from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.storage.overlay import Overlay
-from tests.kit.memory_engine import MemoryEngine
-from tests.unit.server.placement.catalog_setup import BOOTSTRAP, Catalog
+from tests.unit.server.placement.catalog_setup import Catalog
 
 
-def member(identity: int = 10, name: str = "n2", level: int = 1) -> SetMember:
+def member(identity: int = 10, name: str = "n2", level: int = OLDEST_LEVEL) -> SetMember:
     return SetMember(identity=identity, name=name, address="host:1", supported_level=level)
 
 
 def test_initial_state_comes_from_bootstrap_record() -> None:
     catalog = Catalog()
     assert catalog.names() == ["n2", "n3", "n1"], "sorted by identity"
-    assert {one.supported_level for one in catalog.machine.members()} == {INITIAL_LEVEL}
-    assert catalog.machine.level == INITIAL_LEVEL
+    assert {one.supported_level for one in catalog.machine.members()} == {OLDEST_LEVEL}
+    assert catalog.machine.level == OLDEST_LEVEL
     assert catalog.machine.status().applied_index == 0
 
 
@@ -44,7 +40,9 @@ def test_a_known_node_may_move_and_be_renamed() -> None:
     assert catalog.machine.members()[0].address == "host:1"
 
 
-@pytest.mark.parametrize("wrong", [member(identity=99), member(name="n1"), member(level=0)])
+@pytest.mark.parametrize(
+    "wrong", [member(identity=99), member(name="n1"), member(level=OLDEST_LEVEL - 1)]
+)
 def test_unknown_identity_taken_name_and_old_level_are_rejected(wrong: SetMember) -> None:
     catalog = Catalog()
     result = catalog.do(Submission(set_member=wrong))
@@ -54,24 +52,24 @@ def test_unknown_identity_taken_name_and_old_level_are_rejected(wrong: SetMember
 
 def test_the_level_rises_when_the_last_member_supports_it_and_never_falls() -> None:
     catalog = Catalog()
-    raise_level = Submission(raise_level=RaiseLevel(level=2))
+    raise_level = Submission(raise_level=RaiseLevel(level=FEATURE_LEVEL))
     for identity, name in ((20, "n3"), (10, "n2")):
-        catalog.do(Submission(set_member=member(identity, name, level=3)))
+        catalog.do(Submission(set_member=member(identity, name, level=FEATURE_LEVEL + 1)))
         refused = catalog.do(raise_level)
         assert refused.error.code == ErrorCode.INVALID_REQUEST
-        assert "supports level 1 only" in refused.error.message
-    catalog.do(Submission(set_member=member(30, "n1", level=2)))
+        assert f"supports level {OLDEST_LEVEL} only" in refused.error.message
+    catalog.do(Submission(set_member=member(30, "n1", level=FEATURE_LEVEL)))
     assert catalog.do(raise_level).HasField("done")
     assert catalog.do(raise_level).HasField("done"), "a repeat is not rejected"
-    assert catalog.do(Submission(raise_level=RaiseLevel(level=1))).HasField("done")
-    assert catalog.machine.level == 2
-    downgraded = catalog.do(Submission(set_member=member(30, "n1", level=1)))
+    assert catalog.do(Submission(raise_level=RaiseLevel(level=OLDEST_LEVEL))).HasField("done")
+    assert catalog.machine.level == FEATURE_LEVEL
+    downgraded = catalog.do(Submission(set_member=member(30, "n1", level=OLDEST_LEVEL)))
     assert downgraded.error.code == ErrorCode.INVALID_REQUEST
 
 
 def test_restart_reads_rows_instead_of_bootstrap_record() -> None:
     catalog = Catalog()
-    catalog.do(Submission(set_member=member(name="new", level=4)))
+    catalog.do(Submission(set_member=member(name="new", level=FEATURE_LEVEL)))
     catalog.restart(Bootstrap())
     assert catalog.names() == ["new", "n3", "n1"]
     assert catalog.machine.status().applied_index == 1
@@ -94,7 +92,7 @@ def test_unsupported_command_changes_nothing(submission: Submission, code: Error
 
 def test_recovery_leaves_one_member_and_is_not_admitted_from_clients() -> None:
     catalog = Catalog()
-    survivor = MemberInfo(identity=10, name="n2", address="n2:1", supported_level=INITIAL_LEVEL)
+    survivor = MemberInfo(identity=10, name="n2", address="n2:1", supported_level=OLDEST_LEVEL)
     command = Submission(recover_cluster=RecoverCluster(survivor=survivor, groups=[0, 1]))
     rejection = catalog.machine.admit(command)
     assert rejection is not None
@@ -114,7 +112,7 @@ def test_recovery_leaves_one_member_and_is_not_admitted_from_clients() -> None:
 def test_admission_rejects_nameless_and_oversized_members() -> None:
     machine = Catalog().machine
     assert machine.admit(Submission(set_member=member())) is None
-    assert machine.admit(Submission(raise_level=RaiseLevel(level=2))) is None
+    assert machine.admit(Submission(raise_level=RaiseLevel(level=FEATURE_LEVEL))) is None
     nameless = machine.admit(Submission(set_member=member(name="")))
     assert nameless is not None
     assert nameless.code == ErrorCode.INVALID_REQUEST
@@ -129,30 +127,11 @@ def test_key_query_is_rejected() -> None:
     assert answer.error.code == ErrorCode.MALFORMED
 
 
-@pytest.mark.parametrize(("level", "leaves"), [(1, True), (2, False)])
-def test_remove_drops_expected_node_before_member_of_same_name(level: int, leaves: bool) -> None:
-    """Member n2 is to be replaced by a node of the same name that has not joined yet. Removing "n2"
-    cancels only the replacement. At feature level 1, it also removes the member, as in 0.1.0.
-    """
+def test_remove_drops_expected_node_before_member_of_same_name() -> None:
     catalog = Catalog()
-    for identity, name in ((30, "n1"), (10, "n2"), (20, "n3")):
-        catalog.do(Submission(set_member=member(identity, name, level)))
-    catalog.do(Submission(raise_level=RaiseLevel(level=level)))
     replacement = ReplaceMember(name="n2", new_name="n2", address="host:1")
     assert catalog.do(Submission(replace_member=replacement)).HasField("done")
     assert catalog.do(Submission(remove_member=RemoveMember(name="n2"))).HasField("done")
     roster = catalog.machine.roster
     assert not roster.expected
-    assert bool(roster.members[10].leaving_since) is leaves
-
-
-@pytest.mark.parametrize(("recorded", "first"), [(0, 1), (1, 1), (2, 1), (4, 1), (5, 5)])
-def test_first_level_follows_the_bootstrap_record_only_if_no_older_release_reads_it(
-    recorded: int, first: int
-) -> None:
-    bootstrap = Bootstrap(members=BOOTSTRAP.members, level=recorded)
-    machine = CatalogMachine(
-        space=1, overlay=Overlay(MemoryEngine()), config=Config(), bootstrap=bootstrap
-    )
-    assert machine.level == first
-    machine.check_invariants()
+    assert not roster.members[10].leaving_since

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from kvorum_proto.command_pb2 import AddMember, GroupReport, JoinMember, ReplaceMember
-from kvorum_proto.levels import EXPECTED_VOTERS_LEVEL, INITIAL_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
 from kvorum_server.placement.roster import VOTERS_MAX, Roster
 from kvorum_server.state_machine import CatalogRejection
@@ -41,9 +41,11 @@ class Scenario:
         command = ReplaceMember(name=name, new_name=new_name, address=f"{new_name}:7400")
         self.roster.replace(command)
 
-    def join(self, name: str, identity: int, level: int = INITIAL_LEVEL) -> None:
-        command = JoinMember(identity=identity, name=name, address="?", supported_level=1)
-        self.roster.join(command, self.next(), level=level)
+    def join(self, name: str, identity: int) -> None:
+        command = JoinMember(
+            identity=identity, name=name, address="?", supported_level=FEATURE_LEVEL
+        )
+        self.roster.join(command, self.next())
 
     def remove(self, name: str) -> None:
         self.roster.remove(name, self.next())
@@ -208,10 +210,10 @@ def test_promotion_counts_the_voters_that_have_not_joined_yet() -> None:
     scenario.join("learner", 100)
     scenario.add("expected")
     with pytest.raises(CatalogRejection, match="already has 7; remove a voter"):
-        scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
+        scenario.roster.promote("learner", scenario.next())
     scenario.remove("expected")
     scenario.replace("n1", "successor")  # adds no voter
-    scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
+    scenario.roster.promote("learner", scenario.next())
     assert sum(scenario.seats().values()) == VOTERS_MAX
 
 
@@ -220,26 +222,22 @@ def test_replacement_of_a_promoted_learner_counts_as_a_voter() -> None:
     scenario.add("learner", learner=True)
     scenario.join("learner", 100)
     scenario.replace("learner", "successor")
-    scenario.roster.promote("learner", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
+    scenario.roster.promote("learner", scenario.next())
     scenario.join("successor", 101)
     assert not scenario.roster.members[101].learner
     with pytest.raises(CatalogRejection, match="already has 7"):
         scenario.add("n8")
 
 
-@pytest.mark.parametrize(
-    ("count", "level", "voters"),
-    [(6, EXPECTED_VOTERS_LEVEL, 7), (7, EXPECTED_VOTERS_LEVEL, 7), (7, INITIAL_LEVEL, 8)],
-)
-def test_second_replacement_of_a_member_votes_only_within_the_limit(count, level, voters) -> None:
-    """Below the feature level, the result must match that of earlier releases."""
+@pytest.mark.parametrize("count", [6, 7])
+def test_second_replacement_of_a_member_votes_only_within_the_limit(count) -> None:
     scenario = Scenario(count)
     scenario.replace("n1", "first")
     scenario.replace("n1", "second")
-    scenario.join("first", 100, level)
-    scenario.join("second", 101, level)
-    assert sum(scenario.seats().values()) == voters
-    assert scenario.roster.members[101].learner == (voters == count)
+    scenario.join("first", 100)
+    scenario.join("second", 101)
+    assert sum(scenario.seats().values()) == VOTERS_MAX
+    assert scenario.roster.members[101].learner == (count == VOTERS_MAX)
 
 
 @pytest.mark.parametrize("names", ["ab", "ba"])
@@ -247,7 +245,7 @@ def test_one_replacement_of_a_removed_member_gets_its_vote_regardless_of_order(n
     scenario = Scenario(VOTERS_MAX)
     for name in names:
         scenario.replace("n1", name)
-    scenario.roster.remove("n1", scenario.next(), level=EXPECTED_VOTERS_LEVEL)
+    scenario.roster.remove("n1", scenario.next())
     scenario.join("a", 100)
     scenario.join("b", 101)
     assert [identity for identity, votes in scenario.seats().items() if not votes] == [101]
