@@ -119,7 +119,7 @@ class _PartitionTimes:
 
     def _is_reading(self, change: HistoryEvent) -> bool:
         # A segment may include changes from before the previous cut or after the current one, which
-        # are not readings. Nodes of release 0.5 send the log time 0.
+        # are not readings. An archive of release 0.5 has the log time 0.
         if not 0 < change.log_time <= self._end.log_time:
             return False
         # A restart during the cut can set the log time back, so the revision must be checked too.
