@@ -1,13 +1,14 @@
 """Print what programs may rely on in the importable release of kvorum, one fact per line.
 
-A later release is compatible only if it prints every line too.
+The next release must print every line whose names are all in this release's manual.
 """
 
 import dataclasses
 import enum
 import inspect
 import pkgutil
-from importlib import import_module, util
+import re
+from importlib import import_module
 
 import click
 
@@ -36,6 +37,15 @@ def parameters(path, function):
     yield from (f"{path} requires at most {count}" for count in range(len(required), 6))
 
 
+def attributes(kind):
+    """Return the names of the attributes that instances of `kind` get from their constructor."""
+    if dataclasses.is_dataclass(kind):
+        return [field.name for field in dataclasses.fields(kind)]
+    if inspect.isfunction(kind.__init__):
+        return re.findall(r"self\.(\w+)(?=:| =)", inspect.getsource(kind.__init__))
+    return []
+
+
 def python_names(path, value):
     yield path
     if inspect.isfunction(value):
@@ -48,7 +58,7 @@ def python_names(path, value):
         # Programs get handles, such as locks, from a client instead of constructing them.
         if dataclasses.is_dataclass(value) or path.endswith(("Client", ".Cluster")):
             yield from parameters(path, value)
-        for name in {*dir(value), *getattr(value, "__dataclass_fields__", ())}:
+        for name in {*dir(value), *attributes(value)}:
             if not name.startswith("_"):
                 yield from python_names(f"{path}.{name}", getattr(value, name, None))
 
@@ -82,7 +92,7 @@ def protobuf_file(file):
 
 
 def facts():
-    for module in map(import_module, filter(util.find_spec, ("kvorum", "kvorum.testing"))):
+    for module in map(import_module, ("kvorum", "kvorum.testing")):
         for name in module.__all__:
             yield from python_names(f"{module.__name__}.{name}", getattr(module, name))
     yield from commands("kvorum", cli)

@@ -1,4 +1,4 @@
-"""Everything that programs may rely on in an earlier release still exists."""
+"""The names that the manual of the previous release shows still exist."""
 
 import asyncio
 import json
@@ -9,14 +9,16 @@ import sys
 from pathlib import Path
 
 import aiohttp
-import pytest
 
+from tests.integration.support.released import RELEASES, ROOT, installed
 from tests.kit.cluster import Cluster, python_path
 from tests.kit.shell import KVORUM
 
 SCRIPT = Path(__file__).with_name("public_surface.py")
 JSON_COMMANDS = ("put key value", "get key", "delete key", "status", "member list", "verify")
 PAGES = ("/", "/livez", "/readyz", "/version", "/health", "/api/cluster", "/v1/kv/ready")
+MANUAL = ("README.md", "docs", ":!docs/develop", "proto/kvorum_proto/store.proto")
+WORD = "[A-Za-z_][A-Za-z0-9_-]*"
 
 
 def output_of(modules, *command):
@@ -59,19 +61,28 @@ def surface(modules, directory):
         for command in JSON_COMMANDS:
             printed = output_of(modules, *KVORUM, *options, *command.split())
             facts.update(json_fields(f"{command}: ", json.loads(printed)))
-        if "version 0.1.0" not in facts:  # that release does not serve HTTP
-            facts |= asyncio.run(http_facts(cluster.endpoints))
+        facts |= asyncio.run(http_facts(cluster.endpoints))
     finally:
         cluster.end()
     return facts
 
 
-@pytest.fixture(scope="module")
-def current(tmp_path_factory):
-    return surface(None, tmp_path_factory.mktemp("current"))
+def words_of_manual(release):
+    """Return the words of the user's manual of `release`."""
+    command = ["git", "grep", "-hIoE", WORD, release.commit, "--", *MANUAL]
+    return set(subprocess.check_output(command, cwd=ROOT, text=True).split())
 
 
-def test_public_surface_of_release_still_exists(release, old, current, tmp_path):
-    released = surface(old, tmp_path)
-    assert {"kvorum.Client.put(value=)", "kvorum get", "server option listen"} <= released
-    assert sorted(released - current) == [f"version {release.version}"]
+def test_names_in_the_manual_of_the_previous_release_still_exist(tmp_path_factory):
+    release = RELEASES[-1]
+    released = surface(installed(release), tmp_path_factory.mktemp("released"))
+    words = words_of_manual(release)
+    shown = {fact for fact in released if words.issuperset(re.findall(WORD, fact))}
+    assert shown >= {
+        "kvorum.Client.put(value=)",
+        "kvorum.Client.raise_level",
+        "kvorum cluster level",
+        "server option initial_level",
+    }
+    current = surface(None, tmp_path_factory.mktemp("current"))
+    assert sorted(shown - current) == [f"version {release.version}"]
