@@ -4,7 +4,7 @@ Each seed archives a workload on one simulated node under faults, and restores a
 time, many of them near a change or a clock error. It checks these rules:
 
 * A restore has every field of that time's keys and leases, the users of the previous save and the
-  limits of the next. Only at feature level 7 may it warn about a missing lease.
+  limits of the next.
 * While the leader's clock is wrong, or after a clock error that an archive cannot detect, a restore
   may instead return the state at the moment when that clock showed the requested time.
 * If a restore rejects a time, a nearby fault explains the error. ``backup inspect`` does not list

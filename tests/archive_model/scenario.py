@@ -15,8 +15,6 @@ from kvorum._archive.lookup import NotCovered, open_archives
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import Damaged
-from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
-from kvorum_proto.levels import ARCHIVE_LEVEL, FEATURE_LEVEL
 from kvorum_proto.text.times import from_microseconds, to_microseconds
 from tests.archive_model.contents import contents_of, header_of
 from tests.archive_model.faults import Faults, Followers, UnreliableStore
@@ -70,10 +68,9 @@ class Scenario:
         self._directory = directory
         self._root = directory / "archive"
         self._chance = chance = random.Random(seed)
-        self._level = chance.choice((ARCHIVE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL))
         self._keep = chance.choice((None, None, 40, 100))
         self._interval = chance.choice((1, 3, 10))
-        self._site = site = Site(seed, chance.choice((1, 2, 4)), self._level, name)
+        self._site = site = Site(seed, chance.choice((1, 2, 4)), name)
         self._location = str(self._root / site.cluster_id)
         self._history = History(site)
         self._store = UnreliableStore(self._root, site, self._fork(), chance.random() < 0.25)
@@ -81,8 +78,7 @@ class Scenario:
         self._administrator = Administrator(random.Random(f"{seed} administrator"))
         self._counts = Counter()
         self.lines = [
-            f"level {self._level}, {len(site.groups)} partitions, "
-            f"--keep {self._keep} --interval {self._interval}"
+            f"{len(site.groups)} partitions, --keep {self._keep} --interval {self._interval}"
         ]
 
     def _fork(self):
@@ -107,7 +103,6 @@ class Scenario:
     # --- The run ---
 
     async def _start(self):
-        await asyncio.sleep(5)  # a log entry sets a low feature level
         self._workload = Workload(self._site, self._history, self._fork(), self._administrator)
         await self._workload.prepare()
         self._followers.start()
@@ -273,10 +268,8 @@ class Scenario:
         ]
         assert matching, f"{what} has wrong keys: {self._differences(parts, instants[0])}"
         self._check_header(what, header, matching)
-        may_have_full_ttl = self._level == ARCHIVE_LEVEL
+        may_have_full_ttl = False
         for warning in warnings:
-            if "the archive lacks" in warning and self._level == ARCHIVE_LEVEL:
-                return None  # the history of this level omits the leases that have ended
             if "the state omits" in warning:
                 continue  # the check above shows that these changes were still in flight
             if "keep-alive" in warning and self._workload.has_renewed_ttl:
@@ -325,9 +318,6 @@ class Scenario:
         return time_us, end_us
 
     def _check_lease_fields(self, what, lease):
-        # The history of this level omits ended leases. Those of locks and jobs need no warning.
-        if self._level == ARCHIVE_LEVEL and lease.lease >= MANAGED_LEASE_MIN and lease.is_ending:
-            return
         known = self._history.leases[lease.lease]
         assert lease_fields(lease) in known, f"{what} has a wrong lease: {lease} instead of {known}"
 

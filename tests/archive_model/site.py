@@ -41,10 +41,10 @@ class Site:
     `leader_error` and `follower_error` are clock errors in seconds.
     """
 
-    def __init__(self, seed, partitions, level=0, name=b"production", nodes=1):
+    def __init__(self, seed, partitions, name=b"production", nodes=1):
         # Auth requires the TLS options. The simulator never opens these files.
         tls = {"tls_certificate": "node.pem", "tls_key": "key", "tls_ca": "ca"}
-        config = replace(QUIET_CONFIG, initial_level=level, **tls)
+        config = replace(QUIET_CONFIG, **tls)
         options = scripted_options(nodes=nodes, config=config, partitions=partitions)
         self._setup = ProcessCluster(seed, options)
         self._cluster = self._setup.cluster

@@ -13,7 +13,6 @@ Tests can use :func:`run_processes` to run programs on a fault-free cluster in v
 ``run.py`` adds faults and checks to make a scenario.
 """
 
-import asyncio
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -171,13 +170,11 @@ def run_processes(*programs: Program, **options: Any) -> ProcessCluster:
     return setup
 
 
-def run_client(program, *, level=0, partitions=4, **client_options):
-    """Run `program(kv)` on a fault-free node at the feature `level` (0: the highest)."""
+def run_client(program, *, partitions=4, **client_options):
+    """Run `program(kv)` on a fault-free node."""
 
     async def with_client(process):
         async with process.client(**client_options) as kv:
-            await asyncio.sleep(5)  # a log entry sets a low level
             await program(kv)
 
-    config = replace(QUIET_CONFIG, initial_level=level)
-    run_processes(with_client, partitions=partitions, config=config)
+    run_processes(with_client, partitions=partitions)

@@ -1,7 +1,6 @@
 """Tests of transactions that retry because many clients write the same keys.
 
-They check that every client gets a turn and that retries respect deadlines. Some also run at an
-older *feature level*, the version of the commands that a cluster has enabled.
+They check that every client gets a turn and that retries respect deadlines.
 """
 
 import asyncio

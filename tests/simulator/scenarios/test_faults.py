@@ -236,12 +236,9 @@ def test_append_on_full_disk_is_retried() -> None:
     scripted.end()
 
 
-@pytest.mark.parametrize(
-    ("level", "reason"), [(6, "its own writes do not become durable"), (7, "the disk is slow")]
-)
-def test_a_leader_whose_disk_is_stuck_hands_over(level: int, reason: str) -> None:
+def test_a_leader_whose_disk_is_stuck_hands_over() -> None:
     """Heartbeats need no disk, so the followers would never start an election."""
-    scripted = ScriptedCluster(config=replace(STORY_CONFIG, initial_level=level))
+    scripted = ScriptedCluster(config=STORY_CONFIG)
     leader = scripted.leader
     leader.stick_disk(60 * SECOND)
     passed = scripted.run_until(
@@ -249,7 +246,7 @@ def test_a_leader_whose_disk_is_stuck_hands_over(level: int, reason: str) -> Non
     )
     longest = scripted.cluster.options.config.election_ticks_max * 15
     assert passed < 5 * longest
-    assert scripted.has_logged(reason)
+    assert scripted.has_logged("the disk is slow")
     scripted.run(500)
     scripted.end()
 

@@ -92,11 +92,10 @@ def test_failover_succeeds_if_all_syncs_outlast_the_election_timeout():
         setup.enter(program).start()
 
 
-@pytest.mark.parametrize(("level", "links"), [(6, 0), (7, 2)])
-def test_fitness_reports_wait_for_their_feature_level(level, links):
-    with quiet_cluster(nodes=3, config=Config(initial_level=level)) as setup:
+def test_fitness_reports_cover_every_link():
+    with quiet_cluster(nodes=3, config=Config()) as setup:
         run_for(setup, 3)
-        assert [len(node.manager.fitness.own.links) for node in setup.cluster.nodes] == [links] * 3
+        assert [len(node.manager.fitness.own.links) for node in setup.cluster.nodes] == [2] * 3
 
 
 def test_node_that_stalls_every_twelve_seconds_stops_getting_leadership_back():

@@ -16,7 +16,6 @@ def run(program, **config):
 
     async def connect(process):
         async with process.client() as kv:
-            await asyncio.sleep(5)  # a log entry sets a low level
             await kv.put("session", "open")
             await program(kv, lambda: setup.cluster.nodes[0].manager.replicas[1].applied[0])
 
