@@ -1,0 +1,58 @@
+"""Killed clusters of old releases start with every acknowledged write, and with equal replicas.
+
+Many of the writes are only in the logs. Applying them with the current rules gives other results.
+"""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from kvorum_proto.levels import OLDEST_LEVEL
+from tests.integration.support.released import RELEASES, Release, check_replicas_agree
+from tests.integration.support.released_data import unpack_file
+from tests.integration.upgrades.write_killed_clusters import acknowledged_items, new_cluster
+from tests.kit.cluster import Cluster, eventually, run_program
+from tests.kit.fork_server import SERVER
+
+OLD_RELEASES = [release for release in RELEASES if release.level < OLDEST_LEVEL]
+
+pytestmark = pytest.mark.parametrize("release", OLD_RELEASES, ids=lambda release: release.version)
+
+
+async def test_killed_cluster_keeps_its_writes(release: Release, tmp_path: Path) -> None:
+    written = unpack_file(f"killed-{release.version}", tmp_path)
+    assert len(written) > 30
+    cluster = new_cluster(tmp_path)
+    try:
+        cluster.start()
+        async with cluster.client() as kv:
+            assert await acknowledged_items(kv) == written
+
+            async def is_raised() -> bool:
+                return (await kv.membership()).level == OLDEST_LEVEL
+
+            await eventually(is_raised, "the nodes have raised the level")
+        await check_replicas_agree(cluster)
+    finally:
+        cluster.end()
+    assert not any("states differ" in node.log for node in cluster.nodes)
+
+
+async def test_last_node_of_a_killed_cluster_is_recovered_with_its_writes(
+    release: Release, tmp_path: Path
+) -> None:
+    written = unpack_file(f"killed-{release.version}", tmp_path)
+    cluster = Cluster(tmp_path, 1)
+    data = str(cluster.nodes[0].data)
+    verified = run_program(SERVER, "verify", "--data", data, "--json")
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    confirmation = ("--yes", json.loads(verified.stdout)["cluster_id"])
+    recovered = run_program(SERVER, "recover", "--data", data, "--force-new-cluster", *confirmation)
+    assert recovered.returncode == 0, recovered.stdout + recovered.stderr
+    try:
+        cluster.start()
+        async with cluster.client() as kv:
+            assert await acknowledged_items(kv) == written
+    finally:
+        cluster.end()
