@@ -23,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     SessionOpen,
     Submission,
 )
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.storage.engine import Engine
@@ -48,7 +49,7 @@ def make_entries(count: int, seed: int) -> list[Entry]:
     """Return an entry that opens a session, then `count` entries of puts to random keys."""
     random_source = random.Random(seed)
     opening = CommandBatch(submissions=[Submission(session_open=SessionOpen())])
-    entries = [Entry(1, 1, EntryKind.COMMANDS, 0, 1, opening.SerializeToString())]
+    entries = [Entry(1, 1, EntryKind.COMMANDS, 0, FEATURE_LEVEL, opening.SerializeToString())]
     session, sequence = 1 << 10, 1
     for index in range(2, count + 2):
         batch = CommandBatch()
@@ -61,7 +62,9 @@ def make_entries(count: int, seed: int) -> list[Entry]:
                 put=Put(key=key, value=random_source.randbytes(VALUE_BYTES)),
             )
             sequence += 1
-        entries.append(Entry(index, 1, EntryKind.COMMANDS, index, 1, batch.SerializeToString()))
+        entries.append(
+            Entry(index, 1, EntryKind.COMMANDS, index, FEATURE_LEVEL, batch.SerializeToString())
+        )
     return entries
 
 

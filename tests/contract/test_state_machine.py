@@ -27,6 +27,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
@@ -85,7 +86,8 @@ KV = Kind(
 )
 
 BOOTSTRAP = Bootstrap(
-    members=[InitialMember(identity=n, name=f"n{n}", address="a") for n in (1, 2)]
+    members=[InitialMember(identity=n, name=f"n{n}", address="a") for n in (1, 2)],
+    level=OLDEST_LEVEL,
 )
 
 
@@ -101,9 +103,13 @@ CATALOG = Kind(
         space=SPACE, overlay=overlay, config=Config(), bootstrap=BOOTSTRAP
     ),
     batches=(
-        (member(1, 2), member(9, 2)),
-        (Submission(raise_level=RaiseLevel(level=2)),),
-        (member(2, 2), Submission(raise_level=RaiseLevel(level=2)), Submission()),
+        (member(1, FEATURE_LEVEL), member(9, FEATURE_LEVEL)),
+        (Submission(raise_level=RaiseLevel(level=FEATURE_LEVEL)),),
+        (
+            member(2, FEATURE_LEVEL),
+            Submission(raise_level=RaiseLevel(level=FEATURE_LEVEL)),
+            Submission(),
+        ),
         (),
         (put(b"a", b"not here"),),
     ),
@@ -123,7 +129,7 @@ def entries(scenario: Sequence[Sequence[Submission]]) -> list[Entry]:
     for submissions in scenario:
         payload = CommandBatch(submissions=submissions).SerializeToString()
         index = len(log) + 1
-        log.append(Entry(index, 1, EntryKind.COMMANDS, index * 10, 1, payload))
+        log.append(Entry(index, 1, EntryKind.COMMANDS, index * 10, FEATURE_LEVEL, payload))
     return log
 
 
@@ -212,7 +218,7 @@ def test_a_payload_that_does_not_parse_moves_the_applied_index_only(kind: Kind) 
     overlay = Overlay(engine)
     machine = kind.make(overlay)
     before = answer(machine, kind.result_query)
-    assert machine.apply(Entry(1, 2, EntryKind.COMMANDS, 7, 1, b"\xff")) == []
+    assert machine.apply(Entry(1, 2, EntryKind.COMMANDS, 7, FEATURE_LEVEL, b"\xff")) == []
     overlay.flush()
     assert answer(machine, kind.result_query) == before
     status = machine.status()

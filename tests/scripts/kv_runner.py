@@ -7,8 +7,9 @@
     put greeting hello -> revision 2
     get greeting -> hello @2 created 2 version 1
 
-``wait`` advances log time, ``tick`` applies the lease expiries that are then due, and ``level``
-sets the feature level (the cluster-wide version of formats and commands).
+``wait`` advances log time, and ``tick`` applies the lease expiries that are then due. ``option NAME
+VALUE`` restarts the partition with that option. ``fill COUNT LEASE`` silently puts the keys z000,
+z001 and so on.
 
 Each line is one log entry, and commands separated by " ; " share an entry. A proposed command
 accepts ``session=``, ``sequence=`` and ``below=``, or ``request=``. These options identify retries.
@@ -21,6 +22,7 @@ scripts; review that diff like code.
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 from hashlib import blake2b
 from typing import Protocol
 
@@ -132,8 +134,14 @@ class Runner:
             case "restart":
                 self.harness.restart()
                 return ["restarted"]
-            case "level":
-                self.harness.level = int(words[0])
+            case "option":
+                self.harness.config = replace(self.harness.config, **{words[0]: int(words[1])})
+                self.harness.restart()
+                return []
+            case "fill":
+                count, lease = map(int, words)
+                puts = (Put(key=b"z%03d" % number, lease=lease) for number in range(count))
+                self.harness.apply(*(Submission(put=put) for put in puts))
                 return []
             case "wait":
                 self.harness.stamp += int(words[0])

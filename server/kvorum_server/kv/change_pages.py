@@ -1,6 +1,6 @@
 """Lists all changes of a partition in order, for a continuous backup."""
 
-from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ErrorCode, EventLeases
+from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ErrorCode
 from kvorum_proto.wire.backup_file import encode_lease
 from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection
@@ -63,24 +63,16 @@ def fill_changes(
                 time_us=trailer.time_us, log_time=log_time, author=author, leases=record
             )
             fill_item(change.item, key, version)
-            if identity:
-                _describe_lease(page, identity, record, leases)
+            if identity and record is None:
+                _describe_lease(page, identity, leases)
         skipped_events = 0
     return b""
 
 
-def _describe_lease(
-    page: ChangePage, identity: int, record: EventLeases | None, leases: LeaseTable
-) -> None:
-    """Add the lease `identity` to `page`. An event from below feature level 8 has no `record` (see
-    ``kv/versions/event_leases.py``), so its lease is added only if the lease has not yet expired or
-    been revoked.
+def _describe_lease(page: ChangePage, identity: int, leases: LeaseTable) -> None:
+    """Add the lease `identity` to `page`, unless it has expired or been revoked. This is for an old
+    event, which has no record of its lease (see ``kv/versions/event_leases.py``).
     """
-    if record is not None:
-        # An archiver of release 0.5 ignores the record in the change, so it needs this copy.
-        encoded = encode_lease(identity, record.ttl_ms, False, record.private, record.owner)
-        page.leases[identity] = encoded
-        return
     lease = leases.find(identity)
     if lease is not None and not lease.is_ending:
         encoded = encode_lease(identity, lease.ttl_ms, False, lease.is_private, lease.owner)

@@ -23,7 +23,7 @@ their value. ``*`` marks a repeated part, and ``?`` an optional one::
     meta      "renewed"               -> stamp of the last keep-alive of a private lease
     meta      "sweep"                 -> CommandBatch with the rest of a large delete
 
-From feature level 7, private leases have three tables of their own (see ``sessions/ttl_index.py``).
+Private leases have three tables of their own (see ``sessions/ttl_index.py``).
 
 Terms in the list above:
 

@@ -15,13 +15,7 @@ import struct
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kvorum_proto.levels import (
-    FORMAT_3_LEVEL,
-    FORMAT_4_LEVEL,
-    FORMAT_5_LEVEL,
-    FORMAT_6_LEVEL,
-    LARGE_VALUES_LEVEL,
-)
+from kvorum_proto.levels import FORMAT_6_LEVEL
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
@@ -111,13 +105,8 @@ def rows_format(level: int) -> int:
     # entries that are already applied or that arrive as part of a snapshot.
     if level >= FORMAT_6_LEVEL:
         return 6
-    if level >= FORMAT_5_LEVEL:
-        return 5
-    if level >= FORMAT_4_LEVEL:
-        return 4
-    if level >= FORMAT_3_LEVEL:
-        return 3
-    return 2 if level >= LARGE_VALUES_LEVEL else 1
+    # Each of the levels 5 to 8 introduced one format.
+    return max(1, level - 3)
 
 
 def table_prefix(space: int, table: Table) -> bytes:

@@ -1,4 +1,4 @@
-"""Expires a key with a TTL when a request names it. From feature level 8.
+"""Expires a key with a TTL when a request names it.
 
 The leader deletes overdue keys in the order of their deadlines, which takes minutes if a million
 are overdue. A request does not wait for that:

@@ -1,7 +1,7 @@
 """The private leases of keys with a TTL, stored on disk by id, by deadline and by owner.
 
-These *indexed* leases exist from feature level 7. Memory holds only a count for each user, so
-neither the memory use nor the time of a restart grows with the number of these keys.
+Memory holds only a count of these *indexed* leases for each user, so neither the memory use
+nor the time of a restart grows with the number of these keys.
 """
 
 from bisect import bisect_right

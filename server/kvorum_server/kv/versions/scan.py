@@ -93,10 +93,10 @@ class Budget:
         """How many of ``keys_left`` the command may delete without a sweep."""
         self.sweep_keys_left = sweep_keys
         """How many keys the command may delete atomically in several steps (see
-        ``commands/sweep.py``). Below feature level 6, this is 0.
+        ``commands/sweep.py``).
         """
         self.step_keys_left = self.direct_keys_left
-        """How many keys the first step of a sweep may delete from ranges, from feature level 7."""
+        """How many keys the first step of a sweep may delete from ranges."""
         self.step_bytes = 0
         """The size of the versions that the first step has deleted."""
         self.old_bytes = 0

@@ -1,4 +1,4 @@
-"""Keeps revisions for undo after they have become due for compaction. From feature level 7.
+"""Keeps revisions for undo after they have become due for compaction.
 
 A revision is due if it is outside the ``history_*`` limits, or if etcd's ``Compact`` has *hidden*
 it. A due revision is kept while it is younger than ``undo_age_ms``, and fits into the partition's

@@ -30,7 +30,6 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
-from kvorum_proto.levels import ABORT_BACKLOG_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.state_machine import DeferredRequest
 from tests.unit.server.kv.kv_harness import Harness
@@ -131,9 +130,7 @@ def _group(group: int, seed: int) -> Harness:
     if seed % CROWDED_EVERY:
         return Harness(CONFIG, group=group)
     limit = random.Random(seed).randint(1, 3)
-    harness = Harness(replace(CONFIG, transactions_max=limit), group=group)
-    harness.level = ABORT_BACKLOG_LEVEL
-    return harness
+    return Harness(replace(CONFIG, transactions_max=limit), group=group)
 
 
 class CommitSimulation:

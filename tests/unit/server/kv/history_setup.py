@@ -30,7 +30,6 @@ def at(seconds):
 def dated(*times, config=None):
     """Return a harness that has written revision 2 at the first time, 3 at the second, ..."""
     harness = Harness(config)
-    harness.level = 6
     for seconds in times:
         harness.wall_us = 0 if seconds is None else at(seconds)
         harness.put(b"key", b"value")

@@ -3,7 +3,6 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.levels import ABORT_BACKLOG_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.transactions.backlog import WINDOW
 from kvorum_server.kv.transactions.transaction import LISTED_MAX
@@ -46,7 +45,8 @@ def test_backlog_for_one_group_is_finished_in_windows_and_delays_no_other(unfini
 
 @pytest.mark.parametrize("unfinished", [decided, prepared])
 def test_query_lists_only_the_oldest_transactions(unfinished):
-    group = Harness(Config(transactions_max=LISTED_MAX + 1))
+    # The aborts for one group may use a quarter of the limit.
+    group = Harness(Config(transactions_max=4 * (LISTED_MAX + 1)))
     group.apply(*(unfinished(str(one), DOWN) for one in range(LISTED_MAX + 1)))
     listed = group.read(wire.Query(transactions={})).transactions.transactions
     assert len(listed) == LISTED_MAX
@@ -73,7 +73,6 @@ def abort_in_three_phases(group, name, participant):
 @pytest.mark.parametrize("abort", [abort_by_request, abort_by_conflict, abort_in_three_phases])
 def test_aborts_for_unavailable_groups_leave_capacity_for_the_others(abort, unavailable):
     group = Harness(Config(transactions_max=100))
-    group.level = ABORT_BACKLOG_LEVEL
     for one in range(120):
         abort(group, str(one), 10 + one % unavailable)
     group.restart()
@@ -87,10 +86,3 @@ def test_aborts_for_unavailable_groups_leave_capacity_for_the_others(abort, unav
     assert notified >= {(UP, False), (UP, True), (10, True)}
     last = group.do(wire.Submission(recover=wire.Recover(transaction=identity("119"))))
     assert last.recover.outcome == wire.ABORTED
-
-
-def test_every_abort_is_kept_below_level_8_as_in_release_0_5():
-    group = Harness(Config(transactions_max=10))
-    group.level = ABORT_BACKLOG_LEVEL - 1
-    group.apply(*(decided(str(one), DOWN) for one in range(12)))
-    assert group.machine.usage()["transactions_max"] == 12

@@ -44,8 +44,19 @@ def test_a_key_overwritten_a_thousand_times_leaves_one_version() -> None:
     assert harness.get(b"a") == b"99"
 
 
-def test_slice_of_large_values_is_bounded_in_bytes() -> None:
+def test_slice_of_large_event_rows_is_bounded_in_bytes() -> None:
     harness = Harness(Config(compaction_slice_rows=100))
+    for number in range(20):
+        harness.put(b"%d" % number + bytes(50 * EVENT_BYTES), b"")
+    compact(harness, harness.machine.status().revision)
+    assert harness.machine.collect_garbage()
+    harness.overlay.flush()
+    assert count(harness, Table.EVENT) == 18
+
+
+def test_slice_of_old_large_values_is_bounded_in_bytes() -> None:
+    harness = Harness(Config(compaction_slice_rows=100))
+    harness.level = 5  # its events contain their large values
     for number in range(20):
         harness.put(b"%d" % number, bytes(50 * EVENT_BYTES))
     compact(harness, harness.machine.status().revision)
@@ -126,7 +137,7 @@ def test_kept_events_of_compacted_revision_do_not_keep_deleted_values() -> None:
 
 def test_kept_event_rows_are_visited_in_slices_and_deleted_by_the_next_compaction() -> None:
     harness = Harness(Config(compaction_slice_rows=1))
-    harness.apply(*(Submission(put=Put(key=b"a", value=bytes(CHUNK_BYTES))) for _ in range(3)))
+    harness.apply(*(Submission(put=Put(key=bytes(CHUNK_BYTES))) for _ in range(3)))
     compact(harness, 4)
     assert (clear_all(harness), count(harness, Table.EVENT)) == (4, 3)
     harness.put(b"b", b"")
@@ -158,7 +169,7 @@ def test_cleaner_without_garbage_reports_no_work() -> None:
 
 
 def test_compaction_by_count_is_due_with_some_slack() -> None:
-    harness = Harness(Config(history_revisions_max=20))
+    harness = Harness(Config(history_revisions_max=20, undo_age_ms=0))
     for n in range(21):
         assert harness.machine.maintenance(harness.stamp) == []
         harness.put(b"a", b"%d" % n)
@@ -170,7 +181,7 @@ def test_compaction_by_count_is_due_with_some_slack() -> None:
 
 
 def test_compaction_by_age_follows_log_time() -> None:
-    harness = Harness(Config(history_age_ms=1600, history_revisions_max=0))
+    harness = Harness(Config(history_age_ms=1600, history_revisions_max=0, undo_age_ms=0))
     for n in range(40):
         harness.do(Submission(put=Put(key=b"a", value=b"%d" % n)), stamp=1000 + n * 100)
     (due,) = harness.machine.maintenance(harness.stamp)

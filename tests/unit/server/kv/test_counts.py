@@ -5,6 +5,7 @@ import random
 import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode, Query, Range, Result, Submission
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.versions.counts import RANGES_MAX, Counts
 from tests.unit.server.kv.counting_engine import CountingEngine
@@ -33,7 +34,7 @@ def write_randomly(harness, generator):
 @pytest.mark.parametrize("seed", range(6))
 def test_count_beside_writes_and_rollbacks_equals_scan(seed):
     generator, harness = random.Random(seed), Harness(Config(scan_slice_rows=2, range_keys_max=3))
-    harness.level, scans = 4 + seed % 3, []
+    harness.level, scans = (4, 5, FEATURE_LEVEL)[seed % 3], []
     for _ in range(200):
         write_randomly(harness, generator)
         key, end = generator.choice(RANGES)

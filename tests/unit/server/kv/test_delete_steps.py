@@ -2,10 +2,8 @@
 
 from collections.abc import Iterator
 
-import pytest
-
 from kvorum_proto.command_pb2 import Delete, DeleteRange, Operation, Submission, Txn
-from kvorum_proto.levels import DELETE_STEP_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import KIB
 from kvorum_server.kv.commands.sweep import DELETE_STEP_BYTES
 from tests.kit.memory_engine import MemoryEngine
@@ -15,11 +13,13 @@ VALUE = bytes(DELETE_STEP_BYTES // 8)
 RANGE = DeleteRange(key=b"0", range_end=b"a")
 
 
-def with_ten_large_values(level: int = DELETE_STEP_LEVEL) -> Harness:
+def with_ten_large_values() -> Harness:
+    """Return a partition with values of level 5, which a delete must read, unlike newer ones."""
     harness = Harness()
-    harness.level = level
+    harness.level = 5
     for number in range(10):
         harness.put(b"%d" % number, VALUE)
+    harness.level = FEATURE_LEVEL
     return harness
 
 
@@ -44,24 +44,23 @@ class ScanCountingEngine(MemoryEngine):
             yield key, row
 
 
-def test_step_does_not_read_all_values_that_predate_the_level() -> None:
+def test_step_does_not_read_all_values_that_are_stored_with_their_keys() -> None:
     engine = ScanCountingEngine()
     harness = Harness(engine=engine)
-    harness.level = DELETE_STEP_LEVEL - 1
+    harness.level = 4
     for number in range(10, 24):
         harness.put(b"%d" % number, VALUE)
-    harness.level, engine.scanned_bytes = DELETE_STEP_LEVEL, 0
+    harness.level = FEATURE_LEVEL
+    harness.put(b"first", b"")  # the first entry after loading reads the last event
+    engine.scanned_bytes = 0
     step = harness.do(Submission(delete_range=RANGE)).delete_range
     assert (step.deleted, step.next_key) == (8, b"18")
     assert DELETE_STEP_BYTES < engine.scanned_bytes < DELETE_STEP_BYTES + 2 * len(VALUE)
 
 
-@pytest.mark.parametrize(
-    ("level", "atomic"), [(DELETE_STEP_LEVEL - 1, False), (DELETE_STEP_LEVEL, True)]
-)
-def test_byte_limit_spares_older_levels_and_atomic_deletions(level: int, atomic: bool) -> None:
-    delete = DeleteRange(key=RANGE.key, range_end=RANGE.range_end, atomic=atomic)
-    result = with_ten_large_values(level).do(Submission(delete_range=delete)).delete_range
+def test_byte_limit_spares_atomic_deletions() -> None:
+    delete = DeleteRange(key=RANGE.key, range_end=RANGE.range_end, atomic=True)
+    result = with_ten_large_values().do(Submission(delete_range=delete)).delete_range
     assert (result.deleted, result.next_key) == (10, b"")
 
 

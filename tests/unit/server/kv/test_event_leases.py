@@ -1,6 +1,4 @@
-"""The leases and range delete ids that the history records from feature level 8."""
-
-import pytest
+"""The leases and range delete ids that the history records."""
 
 from kvorum_proto.command_pb2 import (
     ChangesQuery,
@@ -45,7 +43,7 @@ def records(harness):
 
 
 def test_write_records_its_lease_and_the_ttl_that_it_removes():
-    harness = at_level(8)
+    harness = Harness()
     harness.do(put(b"k", ttl_ms=500), stamp=1000)
     harness.do(Submission(increment=Increment(key=b"k", by=1)), stamp=1100)
     harness.do(Submission(lease_grant=LeaseGrant(lease=7, ttl_ms=900)), stamp=1200)
@@ -61,7 +59,7 @@ def test_write_records_its_lease_and_the_ttl_that_it_removes():
 
 
 def test_delete_records_the_renewed_deadline_after_the_write_was_compacted():
-    harness = at_level(8)
+    harness = Harness()
     harness.do(put(b"k", ttl_ms=500), stamp=1000)
     lease = changes(harness)[0].item.lease
     harness.do(Submission(compact=Compact(revision=harness.put(b"other", b""))))
@@ -73,7 +71,7 @@ def test_delete_records_the_renewed_deadline_after_the_write_was_compacted():
 
 
 def test_expiry_records_no_deadline():
-    harness = at_level(8)
+    harness = Harness()
     harness.do(put(b"k", ttl_ms=500), stamp=1000)
     lease = changes(harness)[0].item.lease
     harness.do(Submission(lease_expire=LeaseExpire(leases=[lease])), stamp=1500)
@@ -81,7 +79,7 @@ def test_expiry_records_no_deadline():
 
 
 def test_rejected_txn_leaves_no_record():
-    harness = at_level(8)
+    harness = Harness()
     writes = [Put(key=b"a", ttl_ms=500), Put(key=b"b", lease=404)]
     txn = Submission(txn=Txn(success=[Operation(put=one) for one in writes]))
     rejected, _ = harness.apply(txn, put(b"permanent"))
@@ -90,7 +88,7 @@ def test_rejected_txn_leaves_no_record():
 
 
 def test_key_of_a_rejected_txn_is_not_deleted_with_its_lease():
-    harness = at_level(8)
+    harness = Harness()
     harness.apply(Submission(lease_grant={"lease": 7, "ttl_ms": 500}), put(b"a"))
     writes = [Put(key=b"a", lease=7), Put(key=b"b", lease=404)]
     txn = Submission(txn=Txn(success=[Operation(put=one) for one in writes]))
@@ -101,7 +99,7 @@ def test_key_of_a_rejected_txn_is_not_deleted_with_its_lease():
 
 
 def test_each_row_of_a_large_entry_or_a_sweep_has_only_its_own_records():
-    harness, count = at_level(8, Config(range_keys_max=100)), 250
+    harness, count = Harness(Config(range_keys_max=100)), 250
     keys = [b"%03d" % number + b"k" * 700 for number in range(count)]
     harness.apply(*(put(key, ttl_ms=1000 + n) for n, key in enumerate(keys)), stamp=1000)
     harness.do(Submission(delete_range=DeleteRange(key=b"0", range_end=b"9", atomic=True)))
@@ -125,20 +123,9 @@ def test_history_size_includes_the_records():
     assert [new - old for old, new in zip(*sizes, strict=True)] == [10, 10]
 
 
-@pytest.mark.parametrize(("level", "recorded"), [(7, 0), (8, 99)])
-def test_range_delete_id_is_recorded_from_level_8(level, recorded):
-    harness = at_level(level)
+def test_range_delete_id_is_recorded():
+    harness = Harness()
     harness.apply(put(b"a"), put(b"b"))
     step = Submission(delete_range=DeleteRange(key=b"a", range_end=b"b", id=99))
     harness.apply(step, Submission(delete=Delete(key=b"b")))
-    assert [one.author.range_delete for one in changes(harness)] == [0, recorded, 0, 0]
-
-
-def test_level_7_records_no_leases_and_no_renewal():
-    harness = at_level(7)
-    harness.do(put(b"k", ttl_ms=500))
-    lease = changes(harness)[0].item.lease
-    harness.do(Submission(lease_keep_alive=LeaseKeepAlive(leases=[lease])))
-    harness.do(Submission(delete=Delete(key=b"k")))
-    assert records(harness) == [EventLeases()] * 2
-    assert [key[5:] for key, _ in harness.rows() if key[4] == Table.META] == [b""]
+    assert [one.author.range_delete for one in changes(harness)] == [0, 99, 0, 0]

@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from kvorum_proto.levels import COMPLETE_GETS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.operations import INTEGER_MAX, INTEGER_MIN
 from kvorum_server.kv.commands.txn import Path
@@ -88,7 +88,9 @@ def test_a_submission_without_a_known_command_is_malformed() -> None:
 def test_unparsable_payload_only_advances_position() -> None:
     harness = Harness()
     before = harness.put(b"a", b"1")
-    assert harness.machine.apply(Entry(2, 1, EntryKind.COMMANDS, 99, 1, b"\xff\xff")) == []
+    assert (
+        harness.machine.apply(Entry(2, 1, EntryKind.COMMANDS, 99, FEATURE_LEVEL, b"\xff\xff")) == []
+    )
     status = harness.machine.status()
     assert (status.applied_index, status.log_time, status.revision) == (2, 99, before)
 
@@ -141,21 +143,24 @@ def test_delete_range_stops_at_limit_and_returns_next_key() -> None:
     first = harness.do(Submission(delete_range=delete_all())).delete_range
     assert (first.deleted, first.next_key) == (2, b"k002")
     assert harness.machine.status().revision == first.revision == 7, "one revision for both"
-    whole = harness.do(Submission(delete_range=delete_all(atomic=True)))
+    whole = harness.do(Submission(delete_range=delete_all(atomic=True, previous=True)))
     assert whole.error.code == ErrorCode.RANGE_TOO_LARGE
     assert harness.keys(read_all()) == [b"k002", b"k003", b"k004"]
 
 
 def test_range_limit_is_in_response_but_not_in_stored_result() -> None:
     """Stored session results must match the previous release, which did not include the limit."""
-    harness = filled(3, Config(range_keys_max=2))
+    harness = filled(201, Config(range_keys_max=2))
     session = harness.open_session()
     command = Submission(
         delete_range=delete_all(atomic=True), session=session, sequence=1, acknowledged_below=1
     )
     refused = harness.do(command).error
     assert refused.code == ErrorCode.RANGE_TOO_LARGE
-    assert refused.message.endswith("; range_keys_max is 2")
+    assert refused.message.endswith(
+        "; range_keys_max is 2, and an atomic delete without previous values or a "
+        "compare may cover 200 keys"
+    )
     kept = [row for _, row in harness.rows() if b"too large to be deleted" in row]
     assert len(kept) == 1
     assert b"range_keys_max" not in kept[0]
@@ -216,13 +221,13 @@ def test_a_transaction_shares_one_budget() -> None:
     assert (len(first.range.items), first.range.next_key) == (3, b"k003")
     assert (len(second.range.items), second.range.next_key) == (0, b"k000")
     compare = Compare(key=b"k", range_end=b"l", value=b"v")
-    result = harness.do(txn(compares=[compare, compare]))
+    assert harness.do(txn(compares=[compare] * 75)).txn.succeeded, "300 keys are the limit"
+    result = harness.do(txn(compares=[compare] * 76))
     assert result.error.code == ErrorCode.RANGE_TOO_LARGE
 
 
-def get_two_and_delete(level: int) -> tuple[Harness, Result]:
+def get_two_and_delete() -> tuple[Harness, Result]:
     harness = filled(2, Config(scan_page_bytes_max=150), value=b"v" * 60)
-    harness.level = level
     gets = [Operation(range=Range(key=key)) for key in (b"k000", b"absent", b"k001")]
     return harness, harness.do(txn(Operation(delete=Delete(key=b"other")), *gets, DELETE_ALL))
 
@@ -231,20 +236,13 @@ DELETE_ALL = Operation(delete_range=DeleteRange(key=b"k", range_end=b"l"))
 
 
 def test_txn_get_that_does_not_fit_is_rejected_without_writing() -> None:
-    harness, result = get_two_and_delete(COMPLETE_GETS_LEVEL)
+    harness, result = get_two_and_delete()
     assert result.error.code == ErrorCode.LIMIT_EXCEEDED
     assert harness.get(b"k001") == b"v" * 60
 
 
-def test_txn_get_that_does_not_fit_below_level_5_is_truncated_as_in_older_releases() -> None:
-    harness, result = get_two_and_delete(COMPLETE_GETS_LEVEL - 1)
-    assert result.txn.results[3].range == RangeResult(revision=3, next_key=b"k001")
-    assert harness.get(b"k001") is None
-
-
 def test_txn_get_of_absent_key_with_full_page_succeeds() -> None:
     harness = filled(1, Config(scan_page_bytes_max=10), value=b"v" * 60)
-    harness.level = COMPLETE_GETS_LEVEL
     gets = [Operation(range=Range(key=key)) for key in (b"k000", b"absent")]
     assert [one.range.count for one in harness.do(txn(*gets)).txn.results] == [1, 0]
 
@@ -431,14 +429,14 @@ def test_rows_of_newer_format_are_rejected() -> None:
         KvMachine(space=SPACE, overlay=Overlay(engine), config=Config(), group=1)
 
 
-def test_rows_have_format_2_from_the_first_entry_of_level_5_on() -> None:
+def test_row_format_is_that_of_the_highest_level_so_far() -> None:
     overlay, formats = Overlay(MemoryEngine()), []
-    for index, level in enumerate([4, 5, 4], start=1):
+    for index, level in enumerate([OLDEST_LEVEL, FEATURE_LEVEL, OLDEST_LEVEL], start=1):
         machine = KvMachine(space=SPACE, overlay=overlay, config=Config(), group=1)
         machine.apply(Entry(index, 1, EntryKind.COMMANDS, 0, level, b""))
         overlay.flush()
         formats.append(MetaRow.decode(SPACE, overlay.get(MetaRow.key(SPACE)) or b"").format)
-    assert formats == [1, 2, 2]
+    assert formats == [5, 6, 6]
 
 
 def test_meta_row_of_wrong_size_is_corruption() -> None:
@@ -446,26 +444,6 @@ def test_meta_row_of_wrong_size_is_corruption() -> None:
     engine.write({MetaRow.key(SPACE): MetaRow().encode() + b"x"})
     with pytest.raises(DamagedRows):
         KvMachine(space=SPACE, overlay=Overlay(engine), config=Config(), group=1)
-
-
-@pytest.mark.parametrize(
-    ("level", "beginning", "end"),
-    [
-        (4, "there is no value or lease to keep", "to keep"),
-        (5, "the key does not exist", "without these options"),
-    ],
-)
-def test_stored_error_below_level_5_has_text_of_older_releases(
-    level: int, beginning: str, end: str
-) -> None:
-    harness = Harness()
-    harness.level = level
-    put = Put(key=b"absent", ignore_value=True)
-    command = Submission(session=harness.open_session(), sequence=1, put=put)
-    message = harness.do(command).error.message
-    assert message.startswith(beginning)
-    assert message.endswith(end)
-    assert any(message.encode() in row for _, row in harness.rows())
 
 
 def test_rejection_carries_its_result() -> None:

@@ -84,9 +84,9 @@ def test_events_split_at_64_kib_and_every_version_is_found_again() -> None:
     harness = Harness()
     values = {
         b"small": b"s",
-        b"half": b"h" * (CHUNK_BYTES // 2),
-        b"half too": b"t" * (CHUNK_BYTES // 2),
-        b"huge": b"u" * (3 * CHUNK_BYTES),
+        b"h" * (CHUNK_BYTES // 2): b"half",  # an event contains no large value, but its whole key
+        b"t" * (CHUNK_BYTES // 2): b"half too",
+        b"u" * (3 * CHUNK_BYTES): b"huge",
         b"last": b"l",
     }
     harness.apply(*(put(key, value) for key, value in values.items()))

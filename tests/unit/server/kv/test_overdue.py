@@ -10,6 +10,7 @@ import pytest
 import kvorum
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import BUSY, CONFLICT, LOCKED, Get, Put, Query, Submission
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.overdue import named_keys
 from kvorum_server.kv.commands.ttl_pacing import LAG_MS_MAX, TtlPacing
@@ -25,7 +26,7 @@ READ = wire.TransactionPart(reads=[wire.KeyRead(key=b"a", mod_revision=2)])
 SLOW_EXPIRY = replace(QUIET_CONFIG, range_keys_max=2)
 
 
-def with_key(level=8):
+def with_key(level=FEATURE_LEVEL):
     group = Harness(group=OTHER)
     group.level, group.wall_us = level, 1
     group.do(Submission(put=Put(key=b"a", value=b"7", ttl_ms=1000)))
@@ -46,7 +47,7 @@ def test_increment_from_the_deadline_on_starts_again(level, stamp, value):
 
 def test_key_from_level_6_expires_too():
     group = with_key(6)
-    group.level = 8
+    group.level = FEATURE_LEVEL
     assert group.do(INCREMENT, stamp=DEADLINE).increment.value == 1
 
 
@@ -101,7 +102,6 @@ def test_locked_overdue_keys_do_not_stop_the_expiry_of_others(
     count, are_granted, others_are_granted, ticks_per_commit, is_disk_full
 ):
     group = Harness(Config(range_keys_max=4), group=OTHER)
-    group.level = 8
     locked = [b"locked %d" % number for number in range(count)]
     put_expiring(group, locked, are_granted)
     for key in locked:
@@ -120,7 +120,6 @@ def test_locked_overdue_keys_do_not_stop_the_expiry_of_others(
 
 def test_locked_overdue_keys_do_not_slow_down_the_expiry_of_others():
     group = Harness(Config(range_keys_max=4), group=OTHER)
-    group.level = 8
     put_expiring(group, [b"a", b"b", b"c"], is_granted=False)
     group.do(prepare(puts(a="new", b="new", c="new")))
     put_expiring(group, [b"other %d" % number for number in range(20)], is_granted=False)
@@ -133,7 +132,6 @@ def test_locked_overdue_keys_do_not_slow_down_the_expiry_of_others():
 @pytest.mark.parametrize(("is_disk_full", "deleted"), [(False, 3 + 4), (True, 4)])
 def test_full_disk_limits_expiry_to_one_step_when_locks_end(is_disk_full, deleted):
     group = Harness(Config(range_keys_max=4), group=OTHER)
-    group.level = 8
     put_expiring(group, [b"a", b"b", b"c"], is_granted=False)
     group.do(prepare(puts(a="new", b="new", c="new")))
     put_expiring(group, [b"other %d" % number for number in range(20)], is_granted=False)
@@ -190,7 +188,6 @@ def test_named_keys_include_both_branches_of_nested_txns():
 
 def lagging(keys):
     group = Harness(Config(range_keys_max=100))
-    group.level = 8
     group.apply(*(Submission(put=Put(key=b"%d" % one, ttl_ms=1000)) for one in range(keys)))
     group.machine.maintenance(DEADLINE + LAG_MS_MAX)
     return group

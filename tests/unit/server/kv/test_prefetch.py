@@ -3,6 +3,7 @@
 import pytest
 
 from kvorum_proto.command_pb2 import Compare, Submission
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.prefetch import SAMPLE_STRIDE
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
@@ -55,14 +56,17 @@ class CountingEngine(MemoryEngine):
             yield row
 
 
-@pytest.fixture(params=[(6, 10), (6, 1100), (5, 1100)], ids=["small", "large", "level 5"])
+@pytest.fixture(
+    params=[(FEATURE_LEVEL, 10), (FEATURE_LEVEL, 1100), (5, 1100)],
+    ids=["small", "large", "level 5"],
+)
 def harness(request):
     harness = Harness(CONFIG, CountingEngine())
     harness.level, size = request.param
     harness.apply(*(Submission(lease_grant={"lease": one, "ttl_ms": 1000}) for one in LEASES))
     puts = [{"key": key, "value": bytes(size), "lease": 1 + n % 20} for n, key in enumerate(KEYS)]
     harness.apply(*(Submission(put=put) for put in puts))
-    harness.level, harness.engine.reads = 7, 0
+    harness.level, harness.engine.reads = FEATURE_LEVEL, 0
     return harness
 
 

@@ -35,7 +35,6 @@ def test_predicted_result_equals_applied_result(seed):
     for _ in range(30):
         waiting, applying = Harness(), Harness()
         for harness in (waiting, applying):
-            harness.level = 6
             for user in range(3):
                 grant = {"lease": user + 1, "ttl_ms": 2000}
                 harness.do(Submission(principal=user, lease_grant=grant))
@@ -55,7 +54,7 @@ def test_leader_confirms_committed_renewals_during_sweep_once():
     config = dataclasses.replace(
         CONFIG, range_keys_max=2, apply_commands_max=2, entry_commands_max=2
     )
-    machine = alone(dataclasses.replace(config, initial_level=6))
+    machine = alone(config)
     machine.propose(*[Submission(lease_grant={"lease": one, "ttl_ms": 2000}) for one in (7, 8)])
     machine.propose(*[put(b"k%d" % number) for number in range(190)])
     machine.settle()

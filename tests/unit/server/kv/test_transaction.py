@@ -333,10 +333,6 @@ def test_decision_after_retention_is_not_reported_as_aborted(
     late = DEADLINE + CONFIG.transaction_outcome_retention_ms + FORGET_STEP_MS
     (forget,) = primary.machine.maintenance(late)
     primary.do(forget, stamp=late)
-    primary.level = 1
-    old = primary.do(decide(puts(a="1"), commit=commit))
-    assert old.error.code == TRANSACTION_ABORTED or old.decide.outcome == ABORTED
-    primary.level = 2
     assert primary.do(decide(puts(a="1"), commit=commit)).error.code == STALE_SEQUENCE
     assert primary.get(b"a") == b"2"
 
@@ -345,7 +341,6 @@ def test_transaction_reported_as_aborted_cannot_prepare_at_primary(primary: Harn
     """Otherwise three-phase commit could still commit it after the abort was reported."""
     late = wire.Prepare(transaction=identity(), part=puts(a="1"), participants=[PRIMARY, OTHER])
     assert primary.do(recover(), stamp=DEADLINE + 1).recover.outcome == ABORTED
-    primary.level = 2
     assert primary.do(Submission(prepare=late)).error.code == TRANSACTION_ABORTED
 
 
@@ -451,14 +446,12 @@ def test_writers_yield_to_waiting_read_lock(other: Harness) -> None:
     )
 
 
-@pytest.mark.parametrize(("level", "outcome"), [(4, COMMITTED), (5, FORGOTTEN)])
-def test_forget_passes_unsettled_records_from_level_5(level, outcome):
+def test_forget_passes_unsettled_records():
     primary = Harness(Config(range_keys_max=2, transaction_outcome_retention_ms=1000))
-    primary.level = level
     for name in "ab":
         primary.do(decide(puts(key=name), name))
     primary.do(decide(puts(key="c"), "c", participants=()))
     late = DEADLINE + 1000 + FORGET_STEP_MS
     primary.apply(*primary.machine.maintenance(late), stamp=late)
-    assert primary.do(recover("c")).recover.outcome == outcome
+    assert primary.do(recover("c")).recover.outcome == FORGOTTEN
     assert primary.do(recover("a")).recover.outcome == COMMITTED

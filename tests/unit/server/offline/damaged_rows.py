@@ -96,6 +96,12 @@ def lost_event(engine: RocksEngine, space: int) -> Rows:
 
 def short_event(engine: RocksEngine, space: int) -> Rows:
     key, row = newest_row(engine, space, Table.EVENT)
+    end = events_end(row)
+    return {key: row[: end - 1] + row[end:]}
+
+
+def short_trailer(engine: RocksEngine, space: int) -> Rows:
+    key, row = newest_row(engine, space, Table.EVENT)
     return {key: row[:-1]}
 
 
@@ -242,6 +248,7 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (future_version, "in a group whose current revision is"),
     (lost_event, "is missing or has a different key or value"),
     (short_event, "a stored change event is truncated"),
+    (short_trailer, "but no event"),
     (future_event, "the group is only at revision"),
     (lease_of_a_missing_event, "records a lease that does not fit its event 999"),
     (future_renewal, "renewed after the last applied entry"),

@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import KIB, Config
 from kvorum_server.events import Appended, Bootstrapped, Effects, Event, Flushed, Proposed, Ticked
 from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -166,7 +167,7 @@ def write_member_log(
 
 
 def entry(index: int, *submissions: wire.Submission, term: int = 3) -> Entry:
-    return Entry(index, term, EntryKind.COMMANDS, 100 * index, 1, encoded(*submissions))
+    return Entry(index, term, EntryKind.COMMANDS, 100 * index, FEATURE_LEVEL, encoded(*submissions))
 
 
 def value(node: DiskNode, key: bytes, group: GroupId = GROUP) -> bytes | None:

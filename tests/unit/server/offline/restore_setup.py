@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader, BackupUsers
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.wire.backup_file import (
     BackupItem,
@@ -37,7 +38,7 @@ def file_of(
     path: Path,
     items: Sequence[BackupItem] = ITEMS,
     *,
-    level: int = 1,
+    level: int = FEATURE_LEVEL,
     protocol: str = "raft",
     partitions: int = 1,
     groups: Sequence[BackupGroup] = (GROUP,),

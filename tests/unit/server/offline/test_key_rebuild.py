@@ -74,7 +74,6 @@ def test_rebuilt_rows_are_exact_and_missing_rows_stay_in_holes(level, case):
 
 def test_ttls_are_rebuilt_unless_a_keep_alive_may_have_extended_them():
     harness = Harness()
-    harness.level = 8
     harness.do(Submission(put=Put(key=b"renewed", ttl_ms=60_000)), stamp=1000)
     (renewed,) = table_of(copy_of(harness), Table.TTL)
     harness.do(Submission(lease_keep_alive={"leases": [int.from_bytes(renewed[-8:])]}), stamp=2000)
@@ -94,7 +93,6 @@ def test_ttls_are_rebuilt_unless_a_keep_alive_may_have_extended_them():
 
 def test_rebuilt_ttl_of_a_locked_key_stays_revoked():
     harness = Harness(group=OTHER)
-    harness.level = 8
     harness.do(Submission(put=Put(key=b"locked", ttl_ms=60_000)), stamp=1000)
     (ttl,) = table_of(harness.engine, Table.TTL)
     harness.do(prepare(puts(locked="new")), stamp=1000)

@@ -177,7 +177,9 @@ def test_members_added_since_last_checkpoint_are_listed(tmp_path: Path) -> None:
     node.found()
     add = wire.Submission(add_member=wire.AddMember(name="n9", address="h9:1"))
     join = wire.Submission(
-        join_member=wire.JoinMember(identity=99, name="n9", address="h9:1", supported_level=1)
+        join_member=wire.JoinMember(
+            identity=99, name="n9", address="h9:1", supported_level=FEATURE_LEVEL
+        )
     )
     for request, command in enumerate((add, join), 900):
         node.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(command)))

@@ -413,5 +413,5 @@ def test_large_values_are_restored_into_files_without_their_keys(tmp_path: Path)
         RocksEngine(tmp_path / "n1" / "state", Config(), read_only=True)
     ) as engine:
         tables = {(one["start_key"][4], one["end_key"][4]) for one in engine._database.live_files()}
-    assert (Table.LARGE, Table.LARGE) in tables
+    assert (Table.VALUE, Table.VALUE) in tables
     assert opened(tmp_path / "n1")[2] == items

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config, ConfigError
-from kvorum_server.events import Proposed
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import FINDINGS_MAX, DirectoryReport, Finding, Findings
 from kvorum_server.offline.row_check import RowCheck
@@ -23,9 +23,9 @@ from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import Table, escape, table_prefix
 from kvorum_server.storage.segment import PREFIX_BYTES, write_at
-from kvorum_server.types import CATALOG_GROUP, Configuration, Entry, EntryKind, HardState
+from kvorum_server.types import Configuration, Entry, EntryKind, HardState
 from tests.kit.memory_engine import MemoryEngine
-from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded
+from tests.unit.server.multigroup.manager_setup import GROUP
 from tests.unit.server.offline.damaged_rows import DAMAGES, Damage
 from tests.unit.server.offline.offline_setup import (
     CONFIG,
@@ -35,6 +35,7 @@ from tests.unit.server.offline.offline_setup import (
     node_with_history,
     write_member_log,
 )
+from tests.unit.server.old_entries.old_leader import append_at_level
 
 
 @pytest.fixture(scope="module")
@@ -320,17 +321,15 @@ def test_empty_rows_are_reported(data: Path, table: Table) -> None:
 def write_large_values(tmp_path: Path, level: int) -> None:
     node = DiskNode(tmp_path)
     node.found()
-    for _ in range(100):  # the member reports the levels that it supports
-        node.tick()
-    raising = wire.Submission(raise_level=wire.RaiseLevel(level=level))
-    node.turn(Proposed(CLIENT, CATALOG_GROUP, (1000,), encoded(raising)))
     node.submit(wire.Submission(lease_grant=wire.LeaseGrant(lease=5, ttl_ms=60_000)))
     for key, size in ((b"a", 2000), (b"b", 2000), (b"c", 2000), (b"a", 3000), (b"b", 1)):
-        node.submit(wire.Submission(put=wire.Put(key=key, value=bytes(size), lease=5)))
+        command = wire.Submission(put=wire.Put(key=key, value=bytes(size), lease=5))
+        append_at_level(node.manager.replicas[GROUP], level, command)
+    node.submit(wire.Submission(lease_keep_alive={"leases": [5]}))
     node.stop()
 
 
-@pytest.mark.parametrize(("level", "table", "rows"), [(5, "large", 2), (6, "value", 4)])
+@pytest.mark.parametrize(("level", "table", "rows"), [(5, "large", 2), (FEATURE_LEVEL, "value", 4)])
 def test_leased_large_values_are_clean(tmp_path: Path, level: int, table: str, rows: int) -> None:
     write_large_values(tmp_path, level)
     report = checked(tmp_path)
@@ -347,7 +346,7 @@ def test_leased_large_values_are_clean(tmp_path: Path, level: int, table: str, r
     ],
 )
 def test_lost_rows_of_large_values_are_reported(tmp_path: Path, table: Table, messages) -> None:
-    write_large_values(tmp_path, 6)
+    write_large_values(tmp_path, FEATURE_LEVEL)
     prefix = table_prefix(checked(tmp_path).groups[1].space, table)
     engine = RocksEngine(tmp_path / "state", CONFIG)
     engine.write(dict.fromkeys(key for key, _ in engine.scan(prefix, prefix + b"\xff")))

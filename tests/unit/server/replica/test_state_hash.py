@@ -8,8 +8,10 @@ from random import Random
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.replica.batching import Admitted, Batcher
 from kvorum_server.replica.state_hash import StateHasher, row_hash, shared_rows
 from kvorum_server.state_machine import HASH_FORMAT
 from kvorum_server.storage.engine import space_prefix
@@ -34,7 +36,7 @@ class State:
         """Apply `submissions` as the next entry."""
         index = self.machine.status().applied_index + 1
         payload = wire.CommandBatch(submissions=submissions).SerializeToString()
-        self.machine.apply(Entry(index, 1, EntryKind.COMMANDS, 10 * index, 1, payload))
+        self.machine.apply(Entry(index, 1, EntryKind.COMMANDS, 10 * index, FEATURE_LEVEL, payload))
         self.overlay.flush()
 
     def collect_garbage(self, slices: int) -> bool:
@@ -156,3 +158,43 @@ def test_large_rows_of_compacted_history_count_toward_the_slice() -> None:
     state.engine.write({prefix + b"%d" % n + revision_zero: bytes(100 * 1024) for n in range(5)})
     hasher = StateHasher(index=1, view=state.engine.snapshot(), space=state.space)
     assert [hasher.advance(100) for _ in range(6)] == [None] * 5 + [0]
+
+
+def with_stored_errors(old: bytes = b"", new: bytes = b"") -> State:
+    """Return a state whose session and request id store an error, with `old` replaced by `new`."""
+    state = State()
+    state.apply(wire.Submission(session_open=wire.SessionOpen()))
+    rejected = wire.Put(key=b"absent", ignore_value=True)
+    state.apply(
+        wire.Submission(put=rejected, session=1024, sequence=1),
+        wire.Submission(put=rejected, request=wire.RequestId(id=b"id", digest=bytes(16))),
+    )
+    changed = {
+        key: row.replace(old, new) for key, row in state.engine.scan(b"", b"\xff") if old in row
+    }
+    assert not old or len(changed) == 2
+    state.engine.write(changed)
+    return state
+
+
+def test_hash_ignores_the_text_of_errors_but_not_their_codes() -> None:
+    original = with_stored_errors().hash()
+    assert with_stored_errors(b"does not exist", b"is not present").hash() == original
+    codes = (bytes([8, code, 18]) for code in (wire.KEY_NOT_FOUND, wire.LOCKED))
+    assert with_stored_errors(*codes).hash() != original
+
+
+def test_hash_with_error_text_covers_the_rows_as_they_are_stored() -> None:
+    state = with_stored_errors()
+    hasher = StateHasher(index=1, view=state.engine.snapshot(), space=1, with_error_text=True)
+    assert (
+        hasher.advance(1000) == sum(row_hash(*row) for row in shared_rows(state.engine, 1)) % 2**64
+    )
+    assert hasher.has_hashed_error_text
+
+
+def test_request_for_a_hash_gets_its_own_entry() -> None:
+    batcher = Batcher(CONFIG, lambda lease: 0, lambda transaction: 0)
+    for command in (put(b"a"), wire.Submission(hash_state={"format": 3}), put(b"b")):
+        batcher.add(1, Admitted([command], [1], command.SerializeToString()))
+    assert len(batcher.take()) == 3
