@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, TypeVar
 
-from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_server.config import GIB, KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
@@ -289,8 +289,8 @@ def _with_space_faults(options: Options, draw: Draw) -> Options:
 
 
 def _with_initial_level(options: Options, draw: Draw) -> Options:
-    """Start most clusters at the highest feature level, and one in four at a lower one."""
-    level = draw.sometimes(0.25, draw.span(1, FEATURE_LEVEL), 0)
+    """Start most clusters at the highest feature level, and one in four at the previous one."""
+    level = draw.sometimes(0.25, OLDEST_LEVEL, 0)
     return replace(options, config=replace(options.config, initial_level=level))
 
 

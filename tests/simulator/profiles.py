@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import fields, replace
 from typing import Any
 
+from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.options import SMALL_MESSAGES, Options, toggle_auth, with_large_values
@@ -91,15 +92,13 @@ def slow_decisions(options: Options) -> Options:
 
 
 def remote_fences(options: Options) -> Options:
-    """Like ``working_cluster``, with four partitions at the highest feature level."""
-    working = working_cluster(options)
-    config = replace(working.config, initial_level=0)
-    return replace(working, partitions=4, config=config)
+    """Like ``working_cluster``, with four partitions."""
+    return replace(working_cluster(options), partitions=4)
 
 
 def follower_reads(options: Options) -> Options:
-    """Send linearizable reads to any replica, at a feature level that lets followers serve them."""
-    return replace(options, follower_reads=True, config=replace(options.config, initial_level=0))
+    """Send linearizable reads to any replica."""
+    return replace(options, follower_reads=True)
 
 
 def isolated_leaders(options: Options) -> Options:
@@ -362,7 +361,7 @@ def many_leases(options: Options) -> Options:
 def growing_limits(options: Options) -> Options:
     """Raise limits often while clients keep reaching the limits on leases."""
     options = many_leases(options)
-    config = replace(options.config, initial_level=0, leases_max=1, lease_keys_max=1)
+    config = replace(options.config, leases_max=1, lease_keys_max=1)
     return replace(options, config=config, limits_every=200 * MILLISECOND)
 
 
@@ -465,7 +464,7 @@ def slow_watchers(options: Options) -> Options:
 def large_deletes(options: Options) -> Options:
     """Delete ranges and leases in many steps, one per turn, while nodes crash and restart."""
     many = many_watches(options)
-    config = replace(many.config, range_keys_max=1, apply_commands_max=1, initial_level=0)
+    config = replace(many.config, range_keys_max=1, apply_commands_max=1)
     return replace(many, config=config, ranges=True, keys=12, leases=0.3, reads=0.4, watchers=2)
 
 
@@ -578,7 +577,6 @@ def changing_replicas(options: Options) -> Options:
     moving = moving_partitions(options)
     return replace(
         moving,
-        config=replace(moving.config, initial_level=0),
         replicas=2,
         resize_every=300 * MILLISECOND,
         # These rely on a prediction of each group's future voters.
@@ -623,9 +621,9 @@ def scarce_space(options: Options) -> Options:
     )
 
 
-def first_feature_level(options: Options) -> Options:
-    """Start the cluster at feature level 1, like one that was created by release 0.1."""
-    return replace(options, config=replace(options.config, initial_level=1))
+def previous_level(options: Options) -> Options:
+    """Start the cluster at the previous release's feature level, which the operator then raises."""
+    return replace(options, config=replace(options.config, initial_level=OLDEST_LEVEL))
 
 
 def paxos(options: Options) -> Options:
@@ -683,7 +681,7 @@ PROFILES = (
     regional_network,
     continental_network,
     global_network,
-    first_feature_level,
+    previous_level,
     paxos,
 )
 """All profiles that the command line offers.

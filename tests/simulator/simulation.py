@@ -18,8 +18,6 @@ import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 
-from kvorum_proto.command_pb2 import RaiseLevel, Submission
-from kvorum_proto.levels import REQUEST_IDS_LEVEL, USERS_LEVEL
 from kvorum_server.node import limits
 from tests.simulator.checks.balance import check_replicas, describe_imbalance
 from tests.simulator.checks.checkers import Violation, require
@@ -30,6 +28,7 @@ from tests.simulator.checks.space_recovery import check_writes_resume
 from tests.simulator.checks.stored_data import check_stored_data
 from tests.simulator.faults.auth import create_user_commands
 from tests.simulator.faults.nemesis import Nemesis
+from tests.simulator.faults.raised_level import LevelRaiser
 from tests.simulator.faults.raised_limits import LimitRaiser
 from tests.simulator.options import Options, draw_options, with_raised_limits
 from tests.simulator.profiles import Profile, general_swarm, paxos
@@ -80,6 +79,7 @@ class Simulation:
         self.cluster = Cluster(seed, options, self.scheduler, self.trace)
         OPEN.add(self)
         self.nemesis = Nemesis(self.cluster, random.Random(f"{seed} nemesis"))
+        self.level_raiser = LevelRaiser(self.cluster, self.nemesis.operator, seed)
         self.limit_raiser = LimitRaiser(self.cluster, self.nemesis.operator, seed)
 
     def run(self) -> None:
@@ -89,32 +89,24 @@ class Simulation:
         """
         self.cluster.start()
         if self.options.auth_toggle_every:
-            self._raise_level(USERS_LEVEL)
+            self._wait_for_catalog()
             for command in create_user_commands(USER.name):
                 self.nemesis.operator.send(command)
-        elif self.options.request_ids:
-            self._raise_level(REQUEST_IDS_LEVEL)
         self.nemesis.start()
+        self.level_raiser.start()
         self.limit_raiser.start()
         self.scheduler.run(until=max(self.scheduler.now, self.options.safety))
         self.end()
         if self.options.runs_out_of_space:
             check_writes_resume(self.cluster)
 
-    def _raise_level(self, level: int) -> None:
-        """Raise the feature level on all nodes before any fault is injected."""
-        command, scheduler = Submission(raise_level=RaiseLevel(level=level)), self.scheduler
-        nodes = self.cluster.members
+    def _wait_for_catalog(self) -> None:
+        """Run without faults until the catalog has a leader, whose entry all nodes have applied."""
+        scheduler = self.scheduler
         with self.cluster.network.faults_disabled():
-            while not all(_has_level(node, level) for node in nodes):
-                require(
-                    scheduler.now < self.options.liveness,
-                    "the feature level was not raised in time",
-                )
-                self.nemesis.operator.send(command)
-                # Back off. If the log admits one entry per round trip, the retries could otherwise
-                # displace the entries in which the nodes report the levels that they support.
-                scheduler.run(until=scheduler.now + max(LIVENESS_STEP, scheduler.now // 50))
+            while not all(map(_has_catalog_entry, self.cluster.members)):
+                require(scheduler.now < self.options.liveness, "the catalog has no leader in time")
+                scheduler.run(until=scheduler.now + LIVENESS_STEP)
 
     def end(self) -> None:
         """Run the liveness phase and the final checks, then let all processes exit."""
@@ -146,6 +138,7 @@ class Simulation:
     def settle(self) -> None:
         """Repair the faults and check that clients and replicas make progress."""
         self.nemesis.stop()
+        self.level_raiser.stop()
         self.limit_raiser.stop()
         check_stored_data(self.cluster)  # the final state has no leases or unfinished work
         if self.options.core_first:
@@ -195,10 +188,8 @@ class Simulation:
         return missing or self.cluster.converged(core) or self.limit_raiser.missing(core)
 
 
-def _has_level(node: Node, level: int) -> bool:
-    """Return whether the node has applied a catalog entry and is at ``level`` or above."""
-    directory = None if node.manager is None else node.manager.directory
-    return directory is not None and directory.catalog_index > 0 and directory.level >= level
+def _has_catalog_entry(node: Node) -> bool:
+    return node.manager is not None and node.manager.directory.catalog_index > 0
 
 
 def run_seed(seed: int, *, profile: Profile = general_swarm, print_lines: bool = False) -> Report:

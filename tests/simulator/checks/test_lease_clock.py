@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.levels import OVERDUE_KEYS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.overdue import OverdueKeys
 from kvorum_server.types import Entry, EntryKind
@@ -105,7 +105,7 @@ def log(*steps: tuple[int, Operation | Sequence[int]]) -> list[Entry]:
         else:
             submission = submission_of(step)
         payload = wire.CommandBatch(submissions=[submission]).SerializeToString()
-        entries.append(Entry(index, 1, EntryKind.COMMANDS, stamp, 1, payload))
+        entries.append(Entry(index, 1, EntryKind.COMMANDS, stamp, FEATURE_LEVEL, payload))
     return entries
 
 
@@ -134,16 +134,14 @@ def test_expiry_command_ends_only_overdue_leases() -> None:
     assert replayed.model.leases == ()
 
 
-@pytest.mark.parametrize("level", [1, OVERDUE_KEYS_LEVEL])
-def test_expiry_command_leaves_lease_beyond_key_limit(level: int) -> None:
+def test_expiry_command_leaves_lease_beyond_key_limit() -> None:
     steps = log(
         (0, Grant(5, 100)),
         (0, Grant(6, 100)),
         *((0, Put(key, b"1", lease=lease)) for key, lease in ((b"a", 5), (b"b", 5), (b"c", 6))),
         (100, [5, 6]),
     )
-    entries = [replace(entry, level=level) for entry in steps]
-    replayed = replay(1, Config(range_keys_max=2), entries, {})
+    replayed = replay(1, Config(range_keys_max=2), steps, {})
     assert [item.key for item in replayed.model.items] == [b"c"]
 
 
@@ -156,8 +154,8 @@ def test_private_lease_ended_in_its_own_entry_is_not_confused_with_another() -> 
     batch = wire.CommandBatch(
         submissions=map(submission_of, (Put(b"a", b"1", ttl_ms=5000), Put(b"a", b"2", lease=5)))
     )
-    both = Entry(2, 1, EntryKind.COMMANDS, 10, 1, batch.SerializeToString())
-    end = Entry(3, 1, EntryKind.COMMANDS, 1000, 1, expire.payload)
+    both = Entry(2, 1, EntryKind.COMMANDS, 10, FEATURE_LEVEL, batch.SerializeToString())
+    end = Entry(3, 1, EntryKind.COMMANDS, 1000, FEATURE_LEVEL, expire.payload)
     replayed = replay_entries([grant, both, end])
     assert [expired.lease for expired in replayed.clock.expired_leases] == [5]
 
@@ -165,15 +163,14 @@ def test_private_lease_ended_in_its_own_entry_is_not_confused_with_another() -> 
 def test_a_private_lease_keeps_its_name_when_its_key_is_incremented_in_the_same_entry() -> None:
     commands = [submission_of(Put(b"a", b"1", ttl_ms=100)), submission_of(Increment(b"a", 1))]
     batch = wire.CommandBatch(submissions=commands)
-    both = Entry(1, 1, EntryKind.COMMANDS, 0, 1, batch.SerializeToString())
+    both = Entry(1, 1, EntryKind.COMMANDS, 0, FEATURE_LEVEL, batch.SerializeToString())
     (expire,) = log((100, [1 << 10]))
     replayed = replay_entries([both, replace(expire, index=2)])
     assert replayed.model.items == ()
 
 
 def test_write_that_keeps_an_overdue_key_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    steps = log((0, Put(b"a", b"7", ttl_ms=100)), (100, Increment(b"a", 1)))
-    entries = [replace(entry, level=OVERDUE_KEYS_LEVEL) for entry in steps]
+    entries = log((0, Put(b"a", b"7", ttl_ms=100)), (100, Increment(b"a", 1)))
     replayed = replay_entries(entries)
     assert [expired.lease for expired in replayed.clock.expired_leases] == [b"a"]
     monkeypatch.setattr(OverdueKeys, "expire", lambda self, command: 0)
@@ -196,8 +193,8 @@ def check(
     elapsed_ms: float, *, clock_drift: float = 0.0, jumps: Sequence[int] = (), terms: int = 0
 ) -> None:
     """Raise Violation if `elapsed_ms` after a renewal is too early for a 100 ms lease to expire."""
-    first = Entry(1, 1, EntryKind.COMMANDS, 0, 1, b"")
-    last = Entry(2, 1 + terms, EntryKind.COMMANDS, 0, 1, b"")
+    first = Entry(1, 1, EntryKind.COMMANDS, 0, FEATURE_LEVEL, b"")
+    last = Entry(2, 1 + terms, EntryKind.COMMANDS, 0, FEATURE_LEVEL, b"")
     end = int(elapsed_ms * MILLISECOND)
     check_lease_durations(
         [ExpiredLease(5, 100, first, last)],

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_server.node.limits import LargestMessages
 from kvorum_server.storage.rows import Table, escape, table_prefix
 from tests.simulator.checks.checkers import Violation
@@ -13,7 +13,7 @@ from tests.simulator.options import LARGE_VALUE_BYTES
 from tests.simulator.scenarios.scripted_cluster import CONFIG, KEYS, ScriptedCluster
 
 
-@pytest.mark.parametrize("level", range(1, FEATURE_LEVEL + 1))
+@pytest.mark.parametrize("level", range(OLDEST_LEVEL, FEATURE_LEVEL + 1))
 def test_states_with_leases_and_large_values_are_accepted(level: int) -> None:
     scripted = ScriptedCluster(
         nodes=1,

@@ -12,7 +12,6 @@ from kvorum_proto.command_pb2 import (
     SessionOpen,
     Submission,
 )
-from kvorum_proto.levels import FEATURE_LEVEL
 from tests.simulator.checks.operations import (
     Compact,
     DeleteRange,
@@ -40,14 +39,13 @@ def test_workload_operations_round_trip(seed: int) -> None:
     options = draw_options(seed)
     workload = Workload(options, random.Random(seed), random.Random(-seed))
     limit = options.config.range_keys_max
-    level = options.config.initial_level or FEATURE_LEVEL
     for number in range(200):
         operation, _ = workload.choose(0.3)
         workload.observe_revision(number)
         if isinstance(operation, Get | Scan):
             assert operation_of_query(query_of(operation)) == operation
         else:
-            assert operation_of_submission(submission_of(operation), limit, level) == operation
+            assert operation_of_submission(submission_of(operation), limit) == operation
 
 
 def test_non_client_submission_has_no_operation() -> None:

@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import assert_never
 
 from kvorum_proto import command_pb2
-from kvorum_proto.levels import SWEEP_LEVEL
 from tests.simulator.checks.leases import (
     CHOSEN_MAX,
     PRIVATE,
@@ -206,16 +205,10 @@ def operation_of_query(query: command_pb2.Query) -> Get | Scan:
     return _scan_from(query.range)
 
 
-def atomic_limit(range_keys_max: int, level: int) -> int:
-    """Return how many keys one revision may delete, or 0 if a simulation has fewer keys."""
-    return 0 if level >= SWEEP_LEVEL else range_keys_max
-
-
 def operation_of_submission(
     submission: command_pb2.Submission, range_keys_max: int, level: int = 1
 ) -> Operation | None:
     """Return the operation in `submission`, or None for session and maintenance commands."""
-    lease_limit = atomic_limit(range_keys_max, level)
     match submission.WhichOneof("command"):
         case "put":
             return _put_from(submission.put)
@@ -228,9 +221,9 @@ def operation_of_submission(
         case "lease_keep_alive":
             return KeepAlive(tuple(submission.lease_keep_alive.leases))
         case "lease_revoke":
-            return Revoke(submission.lease_revoke.lease, lease_limit)
+            return Revoke(submission.lease_revoke.lease, 0)
         case "lease_expire":
-            return Expire(tuple(submission.lease_expire.leases), lease_limit)
+            return Expire(tuple(submission.lease_expire.leases), 0)
         case "increment":
             return _increment_from(submission.increment)
         case "compact":

@@ -14,7 +14,6 @@ without leases.
 import random
 from dataclasses import dataclass, field
 
-from kvorum_proto.levels import FEATURE_LEVEL
 from tests.simulator.checks.leases import CHOSEN_MAX, Grant, KeepAlive, Revoke
 from tests.simulator.checks.operations import (
     INT64_MAX,
@@ -31,7 +30,6 @@ from tests.simulator.checks.operations import (
     Scan,
     Transaction,
 )
-from tests.simulator.checks.translation import atomic_limit
 from tests.simulator.options import Options
 from tests.simulator.world.scheduler import MILLISECOND
 
@@ -133,18 +131,11 @@ class Workload:
                 return Compact(self._old_revision())
             case "delete range":
                 limit = self.options.config.range_keys_max
-                return DeleteRange(
-                    *self._range(), self._atomic_limit if self.written % 2 else limit
-                )
+                return DeleteRange(*self._range(), 0 if self.written % 2 else limit)
             case "transfer":
                 return self._transfer()
             case _:
                 return self._nested()
-
-    @property
-    def _atomic_limit(self) -> int:
-        config = self.options.config
-        return atomic_limit(config.range_keys_max, config.initial_level or FEATURE_LEVEL)
 
     def _write_with_lease(self) -> Operation:
         choose = self.lease_generator
@@ -156,7 +147,7 @@ class Workload:
             case "keep alive":
                 return KeepAlive(tuple({self._lease() for _ in range(choose.randrange(1, 4))}))
             case "revoke":
-                return Revoke(self._lease(), self._atomic_limit)
+                return Revoke(self._lease(), 0)
             case "put under a lease":
                 return self._maybe_guarded(Put(self._key(), self._value(), self._lease()))
             case "sequential put" if self.options.ranges:

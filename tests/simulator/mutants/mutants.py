@@ -77,11 +77,7 @@ MUTANTS = (
     # Votes
     Mutant(agreement.forget_the_vote, "PySyncObj#84", profiles.quick_restarts),
     Mutant(agreement.skip_vote_log_check, "Raft paper, 5.4.1", profiles.quick_successions),
-    Mutant(
-        agreement.compare_logs_by_length,
-        "openraft a48a3282",
-        together(profiles.half_replicated_entries, profiles.first_feature_level),
-    ),
+    Mutant(agreement.compare_logs_by_length, "openraft a48a3282", profiles.half_replicated_entries),
     Mutant(agreement.reuse_old_votes, "Raft paper, 5.1", profiles.late_votes),
     Mutant(agreement.count_pre_votes_as_votes, "Raft thesis, 9.6", profiles.late_votes),
     Mutant(agreement.abandon_leadership_transfer, "kvorum 0.1.0", profiles.rolling_restarts),

@@ -19,18 +19,14 @@ from tests.simulator.scenarios.grpc_calls import GrpcScenario
 from tests.simulator.scenarios.run import ScenarioRun
 from tests.simulator.world.cluster import Cluster
 
-ETCD_LEVEL = 5
-"""The first feature level that has all of etcd's API."""
 STEPS_MAX = 3
 """The number of concurrent workload steps in an act."""
 
 
 def options_for_etcd(options: Options) -> Options:
     """Enable etcd's API, and leave compaction to the workload."""
-    level = options.config.initial_level
     config = replace(
         options.config,
-        initial_level=level and max(level, ETCD_LEVEL),
         etcd_tag="k8s" if options.partitions > 1 else "",
         history_revisions_max=0,
         history_age_ms=0,

@@ -1,7 +1,6 @@
 """Scenarios in which holders of locks and jobs stall or lose their leases just as they write."""
 
 import asyncio
-from dataclasses import replace
 from functools import partial
 from itertools import count
 
@@ -9,11 +8,6 @@ from tests.kit import fenced_work
 from tests.simulator.checks.checkers import require
 
 TTL = 1.0
-
-
-def at_highest_level(options):
-    """Return `options` for a cluster that has all features."""
-    return replace(options, config=replace(options.config, initial_level=0))
 
 
 class Fencing:

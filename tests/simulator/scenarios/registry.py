@@ -16,7 +16,7 @@ from tests.simulator.scenarios.counters import Counters
 from tests.simulator.scenarios.counting import Counting
 from tests.simulator.scenarios.electing import Electing
 from tests.simulator.scenarios.etcd_calls import EtcdCalls, options_for_etcd
-from tests.simulator.scenarios.fencing import Fencing, Pipeline, at_highest_level
+from tests.simulator.scenarios.fencing import Fencing, Pipeline
 from tests.simulator.scenarios.gathering import Gathering
 from tests.simulator.scenarios.grpc_calls import GrpcCalls
 from tests.simulator.scenarios.listing import Listing
@@ -57,9 +57,6 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
 }
 ADAPTERS: dict[str, Profile] = {
     "etcd": options_for_etcd,
-    "pipeline": at_highest_level,
-    "retries": at_highest_level,
-    "revert": at_highest_level,
 }
 UNDER_LOAD = {
     "contention under load": sustained_loads.contention,

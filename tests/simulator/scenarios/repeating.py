@@ -5,13 +5,11 @@ be applied once, and all its responses must be equal.
 """
 
 import asyncio
-from dataclasses import replace
 
 from kvorum._client import AsyncClient
 from kvorum._core.results import Decoder
 from kvorum._errors import Busy
 from kvorum_proto.command_pb2 import CommandBatch
-from kvorum_proto.levels import REQUEST_IDS_LEVEL
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.translation import request_of
 from tests.simulator.clients.process import Process
@@ -27,7 +25,6 @@ class Repeating:
     """A scenario that resends increments with the same request ID; each must be applied once."""
 
     def __init__(self, run: ScenarioRun) -> None:
-        run.load = replace(run.load, level=REQUEST_IDS_LEVEL)
         self._generator = run.generator
         self._responses: list[tuple[int, int] | None] = []
         """The response to each request, or None if none has been received."""

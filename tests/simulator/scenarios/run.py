@@ -21,8 +21,6 @@ from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from kvorum._client import AsyncClient
-from kvorum._errors import InvalidRequest
-from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_server.config import KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.clients.process import Process
@@ -89,8 +87,6 @@ class Load:
     fault_chance: float
     """The probability that a call of ``maybe_inject_fault`` injects a fault."""
     clock_drift: float
-    level: int
-    """The feature level of the cluster."""
     short_retention: bool
     """Whether the cluster retains transaction outcomes only briefly."""
 
@@ -153,9 +149,8 @@ def draw_load(seed: int) -> Load:
     """Return the load for `seed`."""
     generator = random.Random(f"load {seed}")
     draw = Draw(generator)
-    level, short_retention = random.Random(f"level {seed}").choice(
-        ((1, False), (2, False), (3, True))
-    )
+    # The label is part of the random seed. Changing it would change every run.
+    short_retention = random.Random(f"level {seed}").choice((False, False, True))
     return Load(
         processes=draw.span(1, 5),
         tasks=draw.span(1, 4),
@@ -169,7 +164,6 @@ def draw_load(seed: int) -> Load:
         kill_every=draw.sometimes(0.4, draw.span(300, 2000) * MILLISECOND, 0),
         clock_drift=draw.sometimes(0.3, draw.between(0.0, 0.1), 0.0),
         fault_chance=draw.between(0.0, 1.0),
-        level=level,
         short_retention=short_retention,
     )
 
@@ -209,10 +203,9 @@ class ScenarioRun:
         simulation = self.setup.simulation
         simulation.trace.note("setup", str(self.load))
         simulation.cluster.start()
-        if self.load.level > INITIAL_LEVEL:
-            self._raise_level()
         simulation.nemesis.start()
-        self.setup.simulation.limit_raiser.start()
+        simulation.level_raiser.start()
+        simulation.limit_raiser.start()
         self._schedule.every(self.load.pause_every, lambda: self._pause(self._random_process()))
         self._schedule.every(self.load.kill_every, lambda: self._kill(self._random_process()))
         simulation.scheduler.run(until=max(simulation.scheduler.now, simulation.options.safety))
@@ -221,22 +214,6 @@ class ScenarioRun:
             if process.paused and not process.suspended:
                 process.resume()
         simulation.settle()
-
-    def _raise_level(self) -> None:
-        """Raise the feature level before any fault is injected."""
-
-        async def operate(process: Process) -> None:
-            async with process.client(timeout=30.0) as kv:
-                while True:
-                    try:
-                        return await kv.raise_level(self.load.level)
-                    except InvalidRequest:  # Some members have not reported their level yet.
-                        await asyncio.sleep(0.1)
-
-        operator = self.setup.enter(operate)
-        operator.start()
-        self.setup.wait(lambda: "" if operator.has_ended else operator.name)
-        operator.kill()  # Otherwise the run would wait for more acts from it.
 
     def _check(self) -> None:
         async def check(process: Process) -> None:
