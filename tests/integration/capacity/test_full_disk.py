@@ -11,12 +11,11 @@ import aiohttp
 import pytest
 
 from kvorum import AsyncClient, Compacted, DiskFull
-from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import KIB, MIB
 from tests.chaos.disks import Disk
 from tests.chaos.permission import need_mounts
 from tests.chaos.topology import NAME_PREFIX
-from tests.integration.support.released import raise_level
+from tests.integration.support.released import cluster_for_old_rows, stop_all_and_upgrade
 from tests.kit.cluster import Cluster, NodeProcess, eventually
 
 pytestmark = pytest.mark.slow
@@ -30,11 +29,12 @@ KEPT = {f"kept/{number}": os.urandom(64 * KIB) for number in range(4)}
 
 @contextlib.asynccontextmanager
 async def small_disks(
-    directory: Path, count: int, level: int, part: str = "", size_mib: int = 200
+    directory: Path, count: int, part: str = "", size_mib: int = 200, *, has_old_rows: bool = False
 ) -> AsyncIterator[tuple[Cluster, list[Disk]]]:
     """Mount a disk at each node's data directory, or at its subdirectory `part`."""
     need_mounts()
-    cluster = Cluster(directory, count, options=[*OPTIONS, "--initial-level", str(level)])
+    make_cluster = cluster_for_old_rows if has_old_rows else Cluster
+    cluster = make_cluster(directory, count, options=OPTIONS)
     name = f"{NAME_PREFIX}-{os.getpid()}"
     disks = [Disk(node.data / part, name, size_mib * MIB) for node in cluster.nodes]
     with contextlib.ExitStack() as cleanup:
@@ -52,12 +52,14 @@ async def compact_and_reclaim(kv: AsyncClient) -> None:
     assert {node.error for node in await kv.reclaim_space()} == {""}
 
 
-async def write_old_keys(kv: AsyncClient) -> None:
+async def write_old_keys(cluster: Cluster, kv: AsyncClient) -> None:
     """Write 32 MiB at revisions that are then compacted, so that a delete copies old rows."""
     for batch in range(128):
         keys = (f"old/{batch}/{number}" for number in range(4))
         await asyncio.gather(*(kv.put(key, os.urandom(64 * KIB)) for key in keys))
     await kv.put_many(KEPT)
+    await stop_all_and_upgrade(cluster)
+    await cluster.caught_up()
     await compact_and_reclaim(kv)
 
 
@@ -79,15 +81,18 @@ async def assert_recovered(cluster: Cluster, kv: AsyncClient) -> None:
     assert {key: (await kv.get(key)).value for key in KEPT} == KEPT
 
 
-@pytest.mark.parametrize(("nodes", "full", "level"), [(1, 1, 5), (3, 3, 6), (3, 3, 5), (3, 1, 5)])
+@pytest.mark.parametrize(
+    ("nodes", "full", "has_old_rows"), [(1, 1, True), (3, 3, False), (3, 3, True), (3, 1, True)]
+)
 @pytest.mark.rotated(after=2)
 async def test_range_delete_larger_than_free_space_frees_every_node(
-    tmp_path: Path, nodes: int, full: int, level: int
+    tmp_path: Path, nodes: int, full: int, has_old_rows: bool
 ) -> None:
-    async with small_disks(tmp_path, nodes, level) as (cluster, disks), cluster.client() as kv:
-        await write_old_keys(kv)
-        if nodes > 1:
-            await raise_level(cluster, FEATURE_LEVEL)  # the rows keep their layout
+    async with (
+        small_disks(tmp_path, nodes, has_old_rows=has_old_rows) as (cluster, disks),
+        cluster.client() as kv,
+    ):
+        await write_old_keys(cluster, kv)
         for disk in disks[:full]:
             disk.fill(7 * MIB)
         for node in cluster.nodes[:full]:
@@ -98,13 +103,18 @@ async def test_range_delete_larger_than_free_space_frees_every_node(
 
 
 @pytest.mark.parametrize(
-    ("free_mib", "level"), [(7, 5), (28, 5), (7, 6)], ids=["full", "not yet full", "level 6"]
+    ("free_mib", "has_old_rows"),
+    [(7, True), (28, True), (7, False)],
+    ids=["full", "not yet full", "current rows"],
 )
 async def test_one_command_larger_than_free_space_survives_a_crash(
-    tmp_path: Path, free_mib: int, level: int
+    tmp_path: Path, free_mib: int, has_old_rows: bool
 ) -> None:
-    async with small_disks(tmp_path, 1, level) as (cluster, (disk,)), cluster.client() as kv:
-        await write_old_keys(kv)
+    async with (
+        small_disks(tmp_path, 1, has_old_rows=has_old_rows) as (cluster, (disk,)),
+        cluster.client() as kv,
+    ):
+        await write_old_keys(cluster, kv)
         disk.fill(free_mib * MIB)
         await wait_for_alarm(cluster, cluster.nodes[0], is_full=free_mib < 8)
         await kv.delete_range(prefix="old/", atomic=True)
@@ -116,7 +126,7 @@ async def test_one_command_larger_than_free_space_survives_a_crash(
 
 async def test_writes_fill_a_separate_state_disk_and_deletes_free_it(tmp_path: Path) -> None:
     async with (
-        small_disks(tmp_path, 1, FEATURE_LEVEL, "state", 64) as (cluster, _),
+        small_disks(tmp_path, 1, "state", 64) as (cluster, _),
         cluster.client() as kv,
     ):
         await kv.put_many(KEPT)
@@ -140,7 +150,7 @@ async def test_full_separate_disk_is_reported_until_it_has_space(
     tmp_path: Path, part: str, other: str
 ) -> None:
     async with (
-        small_disks(tmp_path, 1, FEATURE_LEVEL, part) as (cluster, (disk,)),
+        small_disks(tmp_path, 1, part) as (cluster, (disk,)),
         cluster.client() as kv,
         aiohttp.ClientSession() as http,
     ):

@@ -6,7 +6,8 @@ import pytest
 
 from kvorum import DiskFull
 from kvorum_server.config import KIB, MIB
-from tests.kit.cluster import eventually, running_cluster
+from tests.integration.support.released import cluster_for_old_rows, stop_all_and_upgrade
+from tests.kit.cluster import Cluster, eventually, running_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -15,21 +16,31 @@ async def file_bytes(cluster, kv):
     return (await kv.status(cluster.nodes[0].address)).storage_used_bytes
 
 
-@pytest.mark.parametrize(("level", "value_bytes"), [(6, 50_000), (5, 50_000), (6, 1000)])
-async def test_space_of_compacted_deletes_returns_on_a_quiet_node(tmp_path, level, value_bytes):
-    options = ["--initial-level", str(level)]
-    async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
-        count = 12 * MIB // value_bytes
-        await kv.put_many({f"old/{number}": os.urandom(value_bytes) for number in range(count)})
-        await kv.compact((await kv.put("kept", "value")).revision, reclaim=True)
-        assert await file_bytes(cluster, kv) > 11 * MIB
-        await kv.delete_range(prefix="old/")
-        await kv.compact((await kv.put("kept", "value")).revision)
+@pytest.mark.parametrize(
+    ("make_cluster", "value_bytes"),
+    [(Cluster, 50_000), (cluster_for_old_rows, 50_000), (Cluster, 1000)],
+)
+async def test_space_of_compacted_deletes_returns_on_a_quiet_node(
+    tmp_path, make_cluster, value_bytes
+):
+    cluster = make_cluster(tmp_path, 1)
+    try:
+        cluster.start()
+        async with cluster.client() as kv:
+            count = 12 * MIB // value_bytes
+            await kv.put_many({f"old/{number}": os.urandom(value_bytes) for number in range(count)})
+            await stop_all_and_upgrade(cluster)
+            await kv.compact((await kv.put("kept", "value")).revision, reclaim=True)
+            assert await file_bytes(cluster, kv) > 11 * MIB
+            await kv.delete_range(prefix="old/")
+            await kv.compact((await kv.put("kept", "value")).revision)
 
-        async def has_returned():
-            return await file_bytes(cluster, kv) < MIB
+            async def has_returned():
+                return await file_bytes(cluster, kv) < MIB
 
-        await eventually(has_returned, "the space has returned")
+            await eventually(has_returned, "the space has returned")
+    finally:
+        cluster.end()
 
 
 async def test_space_of_a_state_that_a_snapshot_replaced_returns(tmp_path):

@@ -63,23 +63,18 @@ def test_small_write_quorum_survives_the_reported_failures(capsysbinary) -> None
 
 
 def test_raised_replicas_survive_the_reported_failures(capsysbinary, tmp_path) -> None:
-    with Cluster(5, options=["--replicas", "3", "--initial-level", "5"]) as cluster:
+    with Cluster(5, options=["--replicas", "3"]) as cluster:
         kvorum = Shell(cluster.endpoints, capsysbinary)
         expect_tolerance(kvorum, cluster.nodes, 1)
-        assert "cluster level 6" in kvorum("cluster", "replicas", "5", code=Exit.REFUSED)
 
         async def is_advised() -> bool:
             arguments = ("doctor", "--data", str(tmp_path))
             found = await asyncio.to_thread(kvorum.json, *arguments, code=None)
-            level = await asyncio.to_thread(kvorum.json, "cluster", "level")
-            return (
-                found["tolerated_failures"] == 1
-                and "kvorum cluster replicas 5" in str(found["problems"])
-                and level["supported_level"] != 5
+            return found["tolerated_failures"] == 1 and "kvorum cluster replicas 5" in str(
+                found["problems"]
             )
 
         asyncio.run(eventually(is_advised, "doctor advises more replicas"))
-        kvorum("cluster", "level", "6")
         assert "add members first" in kvorum("cluster", "replicas", "6", code=Exit.REFUSED)
         assert kvorum.json("cluster", "replicas", "5") == {"replicas": 5, "settled": True}
         assert kvorum("cluster", "replicas") == "5 replicas per partition\n"

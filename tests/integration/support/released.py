@@ -5,6 +5,7 @@ import compileall
 import fcntl
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -14,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.cluster import Cluster, eventually, run_program
+from tests.kit.cluster import Cluster, NodeProcess, eventually, run_program
 from tests.kit.fork_server import KVORUM
 
 
@@ -37,6 +38,8 @@ RELEASES = (
     Release("0.7.0", "5c8fa25126335b97237602bb3db6bdf37aa46304", 8),
     Release("0.8.0", "84c441a51e466ad34d357f0d2f82b4928e9d571a", 8),
 )
+PREVIOUS = RELEASES[-1]
+"""The only release that runs in one cluster with the current code."""
 
 ROOT = Path(__file__).resolve().parents[3]
 INSTALLED = ROOT / "build" / "releases"
@@ -84,6 +87,32 @@ def _build_wheel(release: Release, source: Path) -> Path:
     subprocess.run(command, cwd=source, env=interpreted, check=True, capture_output=True)
     (wheel,) = source.glob(f"dist/kvorum-{release.version}-*.whl")
     return wheel
+
+
+def cluster_for_old_rows(directory: Path, count: int, options: Sequence[str] = ()) -> Cluster:
+    """Return an unstarted cluster that stores large values in their keys' rows, as level 5 did.
+
+    It runs the previous release until ``stop_all_and_upgrade``.
+    """
+    cluster = Cluster(directory, count, options=[*options, "--initial-level", "5"])
+    for node in cluster.nodes:
+        node.modules = installed(PREVIOUS)
+    return cluster
+
+
+async def stop_for_upgrade(node: NodeProcess) -> None:
+    """Stop `node`, and let its next start run the current code."""
+    node.signal(signal.SIGTERM)
+    assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
+    node.modules = None
+
+
+async def stop_all_and_upgrade(cluster: Cluster) -> None:
+    """Stop the nodes that run an earlier release, and then start them with the current code."""
+    for node in cluster.nodes:
+        if node.modules is not None:
+            await stop_for_upgrade(node)
+    cluster.start()
 
 
 async def raise_level(cluster: Cluster, level: int) -> None:

@@ -1,4 +1,4 @@
-"""The procedures of docs/operate/upgrades.md, from each earlier release, under checked load."""
+"""The procedures of docs/operate/upgrades.md, from the previous release, under checked load."""
 
 import asyncio
 import contextlib
@@ -23,8 +23,7 @@ from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.storage.rows import ROWS_FORMAT
 from tests.integration.support.history import History, working
 from tests.integration.support.released import (
-    RELEASES,
-    Release,
+    PREVIOUS,
     installed,
     raise_level,
     wait_for_level,
@@ -43,7 +42,6 @@ from tests.kit.cluster import (
 )
 from tests.kit.fork_server import KVORUM
 from tests.kit.shell import KVORUM as CLI
-from tests.kit.tiers import rotated_after
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -53,7 +51,7 @@ HOLD_AFTER_SECONDS = 5.0
 OPTIONS = (
     *("--partitions", "2"),
     # The log is short, so that a stopped node soon needs a snapshot.
-    *("--checkpoint-entries", "40", "--log-tail-entries", "10"),
+    *("--checkpoint-entries", "40", "--log-tail-entries", "10", "--log-retention-bytes", "0"),
     # The test chooses the leaders.
     *("--preferred-leader-wait-ms", "3600000"),
 )
@@ -218,21 +216,13 @@ class Operator:
         await self.catch_up(is_leader, f"{node.name} leads")
 
     async def stop(self, node: NodeProcess) -> None:
-        version = (await self.kv.status(node.address)).version
         node.signal(signal.SIGTERM)
-        try:
-            assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
-        except subprocess.TimeoutExpired:
-            # Release 0.1 can wait indefinitely for gRPC streams. A service manager then kills it.
-            if version != "0.1.0" or self.cluster.transport != "grpc":
-                raise
-            node.kill()
+        assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
 
     async def start(self, node: NodeProcess, modules: Path | None) -> None:
         """Start `node` with `modules` (None for the current code), and wait until it is healthy."""
         node.modules = modules
-        options = ["--peer-transport", self.cluster.transport, "--log-retention-bytes", "0"]
-        node.start(*([] if modules else options))
+        node.start()
 
         async def responds() -> bool:
             assert node.running, node.log[-2000:]
@@ -319,7 +309,7 @@ async def expect_old_release_to_exit(node: NodeProcess, old: Path) -> None:
 
 
 @contextlib.asynccontextmanager
-async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIterator[Operator]:
+async def under_load(cluster: Cluster, old: Path) -> AsyncIterator[Operator]:
     """Run the old and the current client library during the block, then check their results."""
     history = History()
     async with (
@@ -328,7 +318,7 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
         load_process(upgrade_load, None, cluster.endpoints, "new", cluster.transport) as new_load,
         working([cluster.client(), cluster.client()], history, pause=0.1),
     ):
-        assert await old_load.line() == release.version
+        assert await old_load.line() == PREVIOUS.version
         assert await new_load.line() == kvorum.__version__
         operator = Operator(cluster, kv, [old_load, new_load], history)
         yield operator
@@ -339,92 +329,60 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
     history.check()
 
 
-@pytest.mark.parametrize(
-    ("release", "consensus", "transport"),
-    [
-        (RELEASES[7], "raft", "frames"),
-        (RELEASES[7], "paxos", "grpc"),
-        (RELEASES[6], "raft", "frames"),
-        (RELEASES[0], "raft", "frames"),
-        (RELEASES[0], "paxos", "grpc"),
-        (RELEASES[1], "raft", "grpc"),
-        (RELEASES[1], "paxos", "frames"),
-        (RELEASES[2], "raft", "frames"),
-        (RELEASES[3], "raft", "frames"),
-        (RELEASES[4], "raft", "frames"),
-        (RELEASES[5], "raft", "frames"),
-    ],
-    ids=lambda value: getattr(value, "version", value),
-    indirect=["release"],
-    scope="module",
-)
+@pytest.mark.parametrize(("consensus", "transport"), [("raft", "frames"), ("paxos", "grpc")])
 @pytest.mark.rotated(after=1)
 async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
-    release: Release, consensus: str, transport: Transport, old: Path, tmp_path: Path
+    consensus: str, transport: Transport, tmp_path: Path
 ) -> None:
-    # From 0.4 on, a retained log would make the snapshots unnecessary.
-    retention = ["--log-retention-bytes", "0"] if release in RELEASES[3:] else []
-    cluster = Cluster(tmp_path, options=["--consensus", consensus, *OPTIONS, *retention])
+    old = installed(PREVIOUS)
+    options = ["--consensus", consensus, "--peer-transport", transport, *OPTIONS]
+    cluster = Cluster(tmp_path, options=options)
     cluster.transport = transport
-    has_new_level = release.level < FEATURE_LEVEL
     for node in cluster.nodes:
         node.modules = old
     try:
         cluster.start()
         await cluster.ready()
-        await raise_level(cluster, release.level)
-        async with under_load(cluster, release, old) as operator:
+        async with under_load(cluster, old) as operator:
             archive = Archive(operator.kv)
             await archive.add(b"old")
             await operator.run("backup", "save", str(tmp_path / "before.kvb"))
             await operator.roll(None, kvorum.__version__)
             await archive.add(b"upgraded")
-            # A rollback triples the restarts, so only one case of each release includes it.
-            if transport == "frames":
-                await operator.roll(old, release.version)
-                await archive.check()
-                if has_new_level:
-                    await operator.expect_level_rejected(release.level)
-                await operator.roll(None, kvorum.__version__)
-            if has_new_level:
-                await operator.raise_level(release.level)
+            await operator.roll(old, PREVIOUS.version)
+            await archive.check()
+            await operator.expect_level_rejected(PREVIOUS.level)
+            await operator.roll(None, kvorum.__version__)
+            await operator.raise_level(PREVIOUS.level)
             await archive.add(b"raised")
             await archive.change()
 
             await operator.verify()  # also ensures that every replica has the new rows
             node = cluster.nodes[1]
             await operator.stop(node)
-            if has_new_level:
-                await expect_old_release_to_exit(node, old)
-            await operator.start_from_snapshots(node, None if has_new_level else old)
+            await expect_old_release_to_exit(node, old)
+            await operator.start_from_snapshots(node, None)
             await operator.lead(node)
             await archive.check()
     finally:
         cluster.end()
 
 
-@pytest.mark.parametrize(
-    "release",
-    rotated_after(1, [one for one in reversed(RELEASES) if one.level < FEATURE_LEVEL]),
-    ids=lambda one: one.version,
-    indirect=True,
-    scope="module",
-)
 async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup(
-    release: Release, old: Path, tmp_path: Path
+    tmp_path: Path,
 ) -> None:
     """After the feature level is raised, the old release must refuse to start on the node's data.
 
     The test kills the other nodes first, so that the refusal cannot be caused by new log entries.
     """
-    backup = tmp_path / "before.kvb"
+    old, backup = installed(PREVIOUS), tmp_path / "before.kvb"
     cluster = Cluster(tmp_path)
     node = cluster.nodes[0]
     try:
-        node.start("--initial-level", str(release.level))
+        node.start("--initial-level", str(PREVIOUS.level))
         cluster.start()
         await cluster.ready()
-        await wait_for_level(cluster, release.level)
+        await wait_for_level(cluster, PREVIOUS.level)
         async with cluster.client() as kv:
             archive, operator = Archive(kv), Operator(cluster, kv, [], History())
             await archive.add(b"before")
@@ -452,14 +410,14 @@ async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup
     assert await restore_with(old, backup, tmp_path / "restored") == saved
 
 
-async def test_newest_release_restores_a_current_backup_of_its_level(tmp_path: Path) -> None:
-    release, backup = RELEASES[-1], tmp_path / "current.kvb"
-    options = ("--initial-level", str(release.level))
+async def test_previous_release_restores_a_current_backup_of_its_level(tmp_path: Path) -> None:
+    backup = tmp_path / "current.kvb"
+    options = ("--initial-level", str(PREVIOUS.level))
     async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
         archive = Archive(kv)
         await archive.add(b"current")
         await Operator(cluster, kv, [], History()).run("backup", "save", str(backup))
-    assert await restore_with(installed(release), backup, tmp_path / "restored") == archive.values
+    assert await restore_with(installed(PREVIOUS), backup, tmp_path / "restored") == archive.values
 
 
 async def restore_with(old: Path, backup: Path, directory: Path) -> dict[bytes, bytes]:

@@ -1,4 +1,4 @@
-"""A cluster of release 0.2.0 with TLS and users is upgraded under load."""
+"""A cluster of the previous release with TLS and users is upgraded under load."""
 
 import asyncio
 import signal
@@ -8,6 +8,7 @@ import pytest
 
 from kvorum import AsyncClient, InvalidRequest, PermissionDenied, Unauthenticated
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.net.tls import TlsFiles
 from kvorum_proto.wire import stream
 from tests.integration.support.certificates import (
@@ -16,7 +17,7 @@ from tests.integration.support.certificates import (
     serial_of,
 )
 from tests.integration.support.history import History, working
-from tests.integration.support.released import RELEASES, installed, raise_level
+from tests.integration.support.released import PREVIOUS, installed, raise_level
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, Program, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.timeout(300)
 
 OLD_CLIENT = """
 import kvorum
-assert kvorum.__version__ == "0.2.0"
+assert kvorum.__version__ == {version!r}
 kv = Client(sys.argv[1], tls={ca!r}, user="team", password={password!r}, timeout={timeout})
 for number in range(10**9):
     with kv.lock("team/lock", ttl={timeout}):
@@ -86,24 +87,19 @@ async def check_credentials(cluster: GuardedCluster, certificate: TlsFiles, toke
             await wrong.get("team/new")
 
 
-async def test_upgrade_from_0_2_0_with_users_fails_no_call_and_keeps_credentials(
+async def test_upgrade_with_users_fails_no_call_and_keeps_credentials(
     tmp_path: Path,
 ) -> None:
-    (old,) = (one for one in RELEASES if one.version == "0.2.0")
-    release = installed(old)
+    release = installed(PREVIOUS)
     cluster, history = GuardedCluster(tmp_path, options=["--partitions", "3"]), History()
     for node in cluster.nodes:
         node.modules = release
-    code = OLD_CLIENT.format(ca=cluster.ca, password=PASSWORD, timeout=WAIT_TIMEOUT_SECONDS)
+    code = OLD_CLIENT.format(
+        version=PREVIOUS.version, ca=cluster.ca, password=PASSWORD, timeout=WAIT_TIMEOUT_SECONDS
+    )
     try:
         cluster.start()
         async with cluster.certified("root") as root:
-
-            async def supports_users() -> bool:
-                return (await root.membership()).supported_level == old.level
-
-            await eventually(supports_users, "all nodes have reported their level")
-            await root.raise_level(old.level)
             await cluster.ready()
             certificate = cluster.authority.user("team")
             tokens = {user: await token_of(cluster, user) for user in ("root", "team")}
@@ -118,10 +114,10 @@ async def test_upgrade_from_0_2_0_with_users_fails_no_call_and_keeps_credentials
                 async with working(clients, history):
                     for node in cluster.nodes:
                         await expect_progress(root, history, len(clients))
-                        with pytest.raises(InvalidRequest, match="supports level 4 only"):
-                            await root.raise_level(5)
+                        with pytest.raises(InvalidRequest, match=f"level {PREVIOUS.level} only"):
+                            await root.raise_level(FEATURE_LEVEL)
                         await upgrade(cluster, node)
-                    await raise_level(cluster, 5)
+                    await raise_level(cluster, FEATURE_LEVEL)
                     await expect_progress(root, history, len(clients))
                     await check_credentials(cluster, certificate, tokens["team"])
                     await expect_progress(root, history, len(clients))
