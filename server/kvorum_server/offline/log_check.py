@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.levels import FEATURE_LEVEL, INITIAL_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_server.offline.report import Findings
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import LOG_DIRECTORY
@@ -134,7 +134,7 @@ def last_entry(replica: RecoveredReplica) -> Entry:
     if replica.entries:
         return replica.entries[-1]
     index, term = replica.log_start
-    return Entry(index, term, EntryKind.NO_OP, replica.log_start_stamp, INITIAL_LEVEL, b"")
+    return Entry(index, term, EntryKind.NO_OP, replica.log_start_stamp, OLDEST_LEVEL, b"")
 
 
 def newest_configuration(replica: RecoveredReplica) -> Configuration:

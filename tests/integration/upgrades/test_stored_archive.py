@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from tests.integration.support.archive import Site, following, now_us
 from tests.integration.support.released import RELEASES, raise_level, rotated_by_level
 from tests.integration.support.released_data import unpack_file
@@ -48,7 +48,7 @@ async def test_stored_archive_is_restored(tmp_path, release, base):
 @pytest.mark.parametrize(
     "release", rotated_after(1, WITH_ARCHIVES[::-1]), ids=lambda one: one.version, indirect=True
 )
-async def test_archive_of_a_release_is_continued_after_an_upgrade(tmp_path, old):
+async def test_archive_of_a_release_is_continued_after_an_upgrade(tmp_path, release, old):
     cluster = Cluster(tmp_path, 1, options=("--partitions", "2"))
     cluster.nodes[0].modules = old
     moments = {}
@@ -66,7 +66,8 @@ async def test_archive_of_a_release_is_continued_after_an_upgrade(tmp_path, old)
         async with cluster.client() as kv:
             site = Site(kv, tmp_path / "archive")
             await archive_a_put(b"old follower", old)
-            await archive_a_put(b"old node", None)
+            if release.level >= OLDEST_LEVEL:  # the current client rejects older clusters
+                await archive_a_put(b"old node", None)
             cluster.end()
             cluster.nodes[0].modules = None
             cluster.start()

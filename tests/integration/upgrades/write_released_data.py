@@ -15,7 +15,6 @@ import tempfile
 from pathlib import Path
 
 from kvorum import AsyncClient, Transaction
-from kvorum_proto.levels import USERS_LEVEL
 from tests.integration.support.released import RELEASES, Release, installed, raise_level
 from tests.kit.cluster import Cluster, python_path
 from tests.kit.guarded import PASSWORD, GuardedCluster
@@ -29,7 +28,7 @@ MONTH_SECONDS = 30 * 86_400
 
 def cluster_for(release: Release, directory: Path) -> Cluster:
     """Return an unstarted one-node cluster, with TLS if `release` supports user accounts."""
-    kind = GuardedCluster if release.level >= USERS_LEVEL else Cluster
+    kind = GuardedCluster if release.version != "0.1.0" else Cluster
     return kind(directory, 1, options=OPTIONS)
 
 
