@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_proto.levels import OLDEST_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from tests.integration.support.released import RELEASES, Release, check_replicas_agree
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_killed_clusters import acknowledged_items, new_cluster
@@ -30,7 +30,8 @@ async def test_killed_cluster_keeps_its_writes(release: Release, tmp_path: Path)
             assert await acknowledged_items(kv) == written
 
             async def is_raised() -> bool:
-                return (await kv.membership()).level == OLDEST_LEVEL
+                members = await kv.membership()
+                return (members.level, members.supported_level) == (OLDEST_LEVEL, FEATURE_LEVEL)
 
             await eventually(is_raised, "the nodes have raised the level")
         await check_replicas_agree(cluster)
@@ -45,7 +46,7 @@ async def test_last_node_of_a_killed_cluster_is_recovered_with_its_writes(
     written = unpack_file(f"killed-{release.version}", tmp_path)
     cluster = Cluster(tmp_path, 1)
     data = str(cluster.nodes[0].data)
-    verified = run_program(SERVER, "verify", "--data", data, "--json")
+    verified = run_program(SERVER, "verify", "--data", data, "--output", "json")
     assert verified.returncode == 0, verified.stdout + verified.stderr
     confirmation = ("--yes", json.loads(verified.stdout)["cluster_id"])
     recovered = run_program(SERVER, "recover", "--data", data, "--force-new-cluster", *confirmation)
