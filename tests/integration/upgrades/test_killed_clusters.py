@@ -12,7 +12,7 @@ from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from tests.integration.support.released import RELEASES, Release, check_replicas_agree
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_killed_clusters import acknowledged_items, new_cluster
-from tests.kit.cluster import Cluster, eventually, run_program
+from tests.kit.cluster import eventually, run_program
 from tests.kit.fork_server import SERVER
 
 OLD_RELEASES = [release for release in RELEASES if release.level < OLDEST_LEVEL]
@@ -40,19 +40,20 @@ async def test_killed_cluster_keeps_its_writes(release: Release, tmp_path: Path)
     assert not any("states differ" in node.log for node in cluster.nodes)
 
 
-async def test_last_node_of_a_killed_cluster_is_recovered_with_its_writes(
+async def test_one_node_of_a_killed_cluster_is_recovered_with_its_writes(
     release: Release, tmp_path: Path
 ) -> None:
     written = unpack_file(f"killed-{release.version}", tmp_path)
-    cluster = Cluster(tmp_path, 1)
-    data = str(cluster.nodes[0].data)
+    cluster = new_cluster(tmp_path)
+    survivor = cluster.nodes[1]  # it has no checkpoint, so all its writes are only in its log
+    data = str(survivor.data)
     verified = run_program(SERVER, "verify", "--data", data, "--output", "json")
     assert verified.returncode == 0, verified.stdout + verified.stderr
     confirmation = ("--yes", json.loads(verified.stdout)["cluster_id"])
     recovered = run_program(SERVER, "recover", "--data", data, "--force-new-cluster", *confirmation)
     assert recovered.returncode == 0, recovered.stdout + recovered.stderr
     try:
-        cluster.start()
+        survivor.start()
         async with cluster.client() as kv:
             assert await acknowledged_items(kv) == written
     finally:
