@@ -1,4 +1,4 @@
-"""Clients and nodes that are too old get an error that says what to do."""
+"""Clients and nodes that are too old get an error that names the remedy."""
 
 import asyncio
 import io
