@@ -11,7 +11,7 @@ def is_read_only(txn: Txn) -> bool:
 
 
 def has_write_options(part: TransactionPart) -> bool:
-    """Return whether `part` needs ``levels.WRITE_OPTIONS_LEVEL``."""
+    """Return whether `part` sets a TTL or a lease, or has a sequential put."""
     for write in part.writes:
         put = write.put
         if put.ttl_ms or put.lease or put.ignore_lease or put.sequential or write.increment.ttl_ms:
@@ -20,5 +20,5 @@ def has_write_options(part: TransactionPart) -> bool:
 
 
 def has_shared_appends(part: TransactionPart) -> bool:
-    """Return whether `part` needs ``levels.RETRYING_QUEUES_LEVEL``."""
+    """Return whether `part` shares its appends or their suffix."""
     return part.shares_appends or any(write.put.shares_suffix for write in part.writes)

@@ -141,7 +141,7 @@ async def test_dashboard_is_readable_on_a_phone_in_light_and_dark_mode(tmp_path:
             assert response.headers["content-security-policy"].startswith("default-src 'self'")
         for scheme in ("light", "dark"):
             page = await browser.new_page(viewport=PHONE, color_scheme=scheme)  # type: ignore[arg-type]
-            await page.goto(f"{site}/#ready")
+            await page.goto(f"{site}/#/keys?prefix=ready")
             await expect(page.locator("#results")).to_contain_text("yes")
             assert not await overflows(page)
             assert await contrast(page, "#results td") >= 4.5

@@ -4,10 +4,10 @@ import uuid
 import warnings
 from contextlib import closing, contextmanager, suppress
 
-from kvorum_proto.clock import boot_time  # the path that the compared releases have too
-
 from kvorum import LeaseNotFound
-from kvorum._io.environment import Environment
+
+# The module that defines `boot_time` differs between the compared releases.
+from kvorum._io.environment import Environment, boot_time
 from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
 from tests.lock_model.comparison.actors import PATIENCE, Tasks, Threads
 from tests.lock_model.comparison.differences import NEW_WARNING
