@@ -15,7 +15,7 @@ from typing import Any
 
 from kvorum_proto.agreement import VOTERS_MAX, default_replicas, write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.levels import OLDEST_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of, with_raised
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
@@ -44,7 +44,7 @@ def make_bootstrap(
     weights: Mapping[str, int] = MappingProxyType({}),
     write_quorum: int = 0,
     users: BackupUsers | None = None,
-    level: int = OLDEST_LEVEL,
+    level: int = FEATURE_LEVEL,
 ) -> Bootstrap:
     """Return the bootstrap record of a new cluster. `members` is an ordered tuple of (name,
     address).
