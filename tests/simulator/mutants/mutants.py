@@ -133,7 +133,7 @@ MUTANTS = (
     Mutant(
         paxos.compare_accepted_logs_by_length,
         "Paxos Made Simple, P2c",
-        together(profiles.long_uncommitted_logs, profiles.paxos),
+        together(profiles.half_replicated_entries, profiles.paxos),
     ),
     Mutant(
         paxos.recover_only_first_batch,
