@@ -17,8 +17,3 @@ def has_write_options(part: TransactionPart) -> bool:
         if put.ttl_ms or put.lease or put.ignore_lease or put.sequential or write.increment.ttl_ms:
             return True
     return False
-
-
-def has_shared_appends(part: TransactionPart) -> bool:
-    """Return whether `part` shares its appends or their suffix."""
-    return part.shares_appends or any(write.put.shares_suffix for write in part.writes)

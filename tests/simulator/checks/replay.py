@@ -31,7 +31,6 @@ from dataclasses import dataclass, field, replace
 from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Get, Item, Query, Result
 from kvorum_proto.kv_pb2 import WatchEvent
-from kvorum_proto.levels import OVERDUE_KEYS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.rows import events
@@ -124,8 +123,7 @@ class Replay:
                 batch = CommandBatch.FromString(entry.payload)
                 first = len(self.applied)
                 for submission, result in zip(batch.submissions, results, strict=True):
-                    if entry.level >= OVERDUE_KEYS_LEVEL:
-                        self._expire_overdue_keys(entry, submission)
+                    self._expire_overdue_keys(entry, submission)
                     self._execute(entry, submission, result)
                 self._name_leases(machine, self.applied[first:])
             status = machine.status()
@@ -161,7 +159,7 @@ class Replay:
 
     def _execute(self, entry: Entry, submission: command_pb2.Submission, encoded: bytes) -> None:
         """Check one command and the result that the product returned for it."""
-        operation = operation_of_submission(submission, self.config.range_keys_max, entry.level)
+        operation = operation_of_submission(submission, self.config.range_keys_max)
         if operation is None:
             return
         number = number_of(submission)

@@ -206,7 +206,7 @@ def operation_of_query(query: command_pb2.Query) -> Get | Scan:
 
 
 def operation_of_submission(
-    submission: command_pb2.Submission, range_keys_max: int, level: int = 1
+    submission: command_pb2.Submission, range_keys_max: int
 ) -> Operation | None:
     """Return the operation in `submission`, or None for session and maintenance commands."""
     match submission.WhichOneof("command"):
