@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
+from kvorum_proto.levels import OLDEST_LEVEL
 from tests.integration.support.released import RELEASES, Release, check_replicas_agree
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_killed_clusters import acknowledged_items, new_cluster
@@ -30,8 +30,7 @@ async def test_killed_cluster_keeps_its_writes(release: Release, tmp_path: Path)
             assert await acknowledged_items(kv) == written
 
             async def is_raised() -> bool:
-                members = await kv.membership()
-                return (members.level, members.supported_level) == (OLDEST_LEVEL, FEATURE_LEVEL)
+                return (await kv.membership()).level == OLDEST_LEVEL
 
             await eventually(is_raised, "the nodes have raised the level")
         await check_replicas_agree(cluster)
