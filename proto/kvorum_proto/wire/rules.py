@@ -4,8 +4,6 @@ Callers compare `Error.rule` instead of messages. The phrases below identify err
 such field, so they are part of the protocol: never reword one.
 """
 
-from kvorum_proto.command_pb2 import DISK_FULL, Error
-
 EXPIRY_LAG = "expiry_lag"
 """The rule of a BUSY error when keys with a TTL are written faster than they can be expired."""
 DUPLICATE_KEY = "duplicate_key"
@@ -17,13 +15,6 @@ TOKEN_EXPIRED = "the token has expired: log in again"
 """The message by which clients recognize this routine end of a stream."""
 TOO_FULL_FOR_RANGE = "the disk is too full to delete more than range_keys_max keys atomically"
 """The start of the only RANGE_TOO_LARGE message that a node returns without a log entry."""
-
-
-def rule_of(error: Error) -> str:
-    """Return the rule of `error`, or ""."""
-    if error.code == DISK_FULL and "storage quota exceeded" in error.message:
-        return STORAGE_QUOTA
-    return error.rule
 
 
 def is_wrong_password(status: str, message: str) -> bool:

@@ -25,13 +25,12 @@ ENTRY_POINTS = {
     "conftest",
     "kvorum",
     "kvorum.__main__",
-    "kvorum._transactions.revert_plan",
     "kvorum.limits",
     "kvorum.testing.django",
     "kvorum_cli.main",
     "kvorum_server.__main__",
 }
-"""Modules imported or run externally: by users, pytest, console scripts or old pickles."""
+"""Modules imported or run externally: by users, pytest or console scripts."""
 
 MAY_SKIP = {
     "tests/chaos/permission.py",

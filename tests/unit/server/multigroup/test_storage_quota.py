@@ -3,7 +3,7 @@
 import dataclasses
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.wire.rules import STORAGE_QUOTA, rule_of
+from kvorum_proto.wire.rules import STORAGE_QUOTA
 from kvorum_server.config import Config
 from kvorum_server.events import Ticked
 from kvorum_server.multigroup.checkpoints import Checkpoints
@@ -97,7 +97,6 @@ def test_exceeded_quota_rejects_growth_until_space_is_returned() -> None:
     error = run(cluster, leader, put(b"k")).error
     assert error.code == wire.DISK_FULL
     assert error.rule == STORAGE_QUOTA
-    assert rule_of(wire.Error(code=error.code, message=error.message)) == STORAGE_QUOTA
     assert "storage_quota_bytes is 10,000" in error.message
     assert "kvorum compact" in error.message
     (alarm,) = alarms(leader.manager, joins=False)
