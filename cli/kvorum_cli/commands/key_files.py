@@ -10,6 +10,7 @@ import base64
 import json
 import re
 import tempfile
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any, BinaryIO, NamedTuple
 
@@ -23,19 +24,17 @@ INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the
 
 ``kvorum import`` rejects input that contains this line.
 """
-FIRST_ENDING = " \t }"
-LAST_ENDING = "\t \t}"
-"""How the lines of the first and the last entry of an export end. A file that has only one of
-the endings is incomplete.
-
-The markers are whitespace inside the JSON object. A separate trailer line would break scripts that
-expect a key in every line, and release 0.3.0 would reject an additional field.
+MARK_FIELD = "export"
+"""The field that is "first" or "last" in these entries of an export. A file that has only one of
+them is incomplete. A separate trailer would break scripts that expect a key in every line.
 """
+_MARK_BY_ENDING = {" \t }": "first", "\t \t}": "last"}
+"""Exports of release 0.8 and earlier have whitespace before the closing brace instead."""
 FORMATS = ("kvorum", "consul", "etcd", "env")
 TTL_SECONDS_MAX = 1e15
 """A larger TTL does not fit in a request. The cluster enforces a lower limit."""
 
-_FIELDS = frozenset({"key", "value", "key_encoding", "value_encoding", "ttl", "lease"})
+_FIELDS = frozenset({"key", "value", "key_encoding", "value_encoding", "ttl", "lease", MARK_FIELD})
 _METADATA = frozenset({"create_revision", "mod_revision", "version"})
 _KVORUM_ONLY = (_FIELDS | _METADATA) - {"key", "value"}
 _CONSUL_METADATA = frozenset({"flags", "namespace", "partition"})
@@ -62,7 +61,7 @@ class FileEntry(NamedTuple):
     """
 
 
-def export_line(entry: FileEntry) -> str:
+def export_line(entry: FileEntry, mark: str = "") -> str:
     r"""Format `entry` as one line of JSON.
 
     The line is ASCII, so it is safe on a terminal and survives a change of code page.
@@ -75,11 +74,13 @@ def export_line(entry: FileEntry) -> str:
         fields["ttl"] = entry.ttl
     if entry.lease:
         fields["lease"] = entry.lease
+    if mark:
+        fields[MARK_FIELD] = mark
     return json.dumps(fields) + "\n"
 
 
 class ExportWriter:
-    """Writes an export to `file`. Holds back one line, because the last line has its own ending.
+    """Writes an export to `file`. Holds back one entry, because the last one is marked.
 
     Except on a terminal, the output ends within a line until the export is complete, so a killed
     export is invalid JSON.
@@ -87,7 +88,7 @@ class ExportWriter:
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        self._held = ""
+        self._held: FileEntry | None = None
         self._ahead = ""
         """The start of the next line, which has already been written."""
         self.is_terminal = file.isatty()
@@ -97,9 +98,9 @@ class ExportWriter:
     def add(self, entries: list[FileEntry]) -> None:
         lines = []
         for entry in entries:
-            # The held line is now known not to be the last. Before the first entry, it is empty.
-            lines.append(self._marked(FIRST_ENDING) if self.count == 1 else self._held)
-            self._held = export_line(entry)
+            if self._held is not None:  # it is not the last entry
+                lines.append(export_line(self._held, "first" if self.count == 1 else ""))
+            self._held = entry
             self.count += 1
         # Write only the opening brace of the held line.
         ahead = "{" if self.count and not self.is_terminal else ""
@@ -107,14 +108,11 @@ class ExportWriter:
 
     def finish(self) -> None:
         """Write the last line."""
-        # A single entry has no FIRST_ENDING, so it needs no LAST_ENDING to match.
-        self._write(self._marked(LAST_ENDING) if self.count > 1 else self._held)
+        if self._held is not None:
+            self._write(export_line(self._held, "last" if self.count > 1 else ""))
 
     def fail(self) -> None:
         self._write(INCOMPLETE_LINE)
-
-    def _marked(self, ending: str) -> str:
-        return self._held if self.is_terminal else self._held.removesuffix("}\n") + ending + "\n"
 
     def _write(self, lines: str, ahead: str = "") -> None:
         text = (lines + ahead).removeprefix(self._ahead)
@@ -146,6 +144,8 @@ class EntryReader:
         self._allow_partial = allow_partial
         self._leased = leased
         self._drop_flags = drop_flags
+        self._marks = Counter[str]()
+        """Counting also works for exports that were concatenated or sorted."""
         self.is_empty = not self._stream.peek()
 
     def __iter__(self) -> Iterator[tuple[int, FileEntry]]:
@@ -182,18 +182,15 @@ class EntryReader:
 
     def _json_entries(self) -> Iterator[tuple[int, FileEntry]]:
         stream = self._stream
-        unfinished = 0  # the exports whose first line was seen, but not their last
         line = 0
         while first := stream.peek():
             line = stream.line
             if stream.starts_with(_ENTRY_START):
                 fields = stream.value()
                 if stream.line == line:  # in a multi-line entry, the whitespace is indentation
-                    # A count also works for exports that were concatenated or sorted.
-                    if stream.ended_with(FIRST_ENDING):
-                        unfinished += 1
-                    elif stream.ended_with(LAST_ENDING):
-                        unfinished -= 1
+                    self._marks.update(
+                        mark for end, mark in _MARK_BY_ENDING.items() if stream.ended_with(end)
+                    )
                 yield self._top_level_entry(line, fields)
             elif first == "[":
                 yield from self._top_level_array()
@@ -201,6 +198,7 @@ class EntryReader:
                 yield from self._object()
             else:
                 raise InputError(line, f"expected a JSON object, but found {first!r}; {_SOURCES}")
+        unfinished = self._marks["first"] - self._marks["last"]
         if unfinished and not self._allow_partial:
             raise InputError(
                 line,
@@ -356,6 +354,8 @@ class EntryReader:
                 f'{_shown(min(unknown))} is not a known field; an entry has "key", "value" and '
                 'optionally "ttl"',
             )
+        if (mark := fields.get(MARK_FIELD)) in ("first", "last"):
+            self._marks[mark] += 1
         key = _bytes_of(line, fields, "key")
         value = _bytes_of(line, fields, "value")
         ttl = fields.get("ttl")

@@ -107,7 +107,11 @@ def test_import_of_truncated_export_writes_nothing(
 ) -> None:
     store.put_many(dict.fromkeys("abc", "1"))
     lines = kvorum("export").splitlines(keepends=True)
-    assert list(map(json.loads, lines)) == [{"key": key, "value": "1"} for key in "abc"]
+    assert list(map(json.loads, lines)) == [
+        {"key": "a", "value": "1", "export": "first"},
+        {"key": "b", "value": "1"},
+        {"key": "c", "value": "1", "export": "last"},
+    ]
     (tmp_path / "cut").write_text("".join(lines[:2]))
     command = ("import", str(tmp_path / "cut"), "--add-prefix", "new/")
     assert "line 2: the export is truncated" in kvorum(*command, code=2)

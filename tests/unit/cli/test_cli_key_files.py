@@ -11,9 +11,7 @@ import pytest
 from kvorum_cli.commands.importing import Spool, renamed
 from kvorum_cli.commands.json_stream import CHUNK_BYTES, InputError
 from kvorum_cli.commands.key_files import (
-    FIRST_ENDING,
     INCOMPLETE_LINE,
-    LAST_ENDING,
     EntryReader,
     ExportWriter,
     FileEntry,
@@ -190,8 +188,10 @@ def test_truncated_utf16_and_gzip_are_rejected() -> None:
         ('{"kvs": [{"key": "YQ==", "value": "", "lease": 7}]}', {"leased": "permanent"}),
         ('{"kvs": [{"key": "YQ==", "value": ""}], "more": true}', {"allow_partial": True}),
         ('[{"key": "a", "flags": 4, "value": ""}]', {"drop_flags": True}),
-        ('{"key": "a", "value": ""' + FIRST_ENDING, {"allow_partial": True}),
-        ('{"key": "a", "value": ""' + LAST_ENDING, {"allow_partial": True}),
+        ('{"key": "a", "value": "", "export": "first"}', {"allow_partial": True}),
+        ('[{"export": "last", "key": "a", "value": ""}]', {"allow_partial": True}),
+        ('{"key": "a", "value": "" \t }', {"allow_partial": True}),
+        ('{"key": "a", "value": ""\t \t}', {"allow_partial": True}),
     ],
 )
 def test_import_that_loses_information_needs_an_option(text: str, option: dict) -> None:
@@ -252,3 +252,12 @@ def test_partial_file_is_deleted_only_if_abandoned(
         with new_file(tmp_path / "next", force=False):
             pass
     assert {file.name for file in tmp_path.iterdir()} == {"slow", "next", ".download.part"}
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("endings", [("}", "}"), (" \t }", "\t \t}")], ids=["0.3", "0.4 to 0.8"])
+def test_export_of_an_earlier_release_opens_as_windows_saves_it(encoding, endings) -> None:
+    text = '{"key": "a", "value": "1"%s\r\n{"key": "b", "value": "2", "ttl": 5%s\r\n' % endings  # noqa: UP031
+    entries = [FileEntry(b"a", b"1"), FileEntry(b"b", b"2", 5)]
+    assert read(text.encode(encoding)) == entries
+    assert read(text.encode(encoding) * 2) == entries * 2
