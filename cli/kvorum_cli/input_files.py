@@ -49,7 +49,7 @@ def open_input(file: str | Path) -> Iterator[BinaryIO]:
         yield sys.stdin.buffer
         return
     try:
-        opened = expand_home(file, write_note).open("rb")
+        opened = expand_home(file).open("rb")
     except OSError as error:
         raise Stop(Exit.USAGE, f"cannot read {file}: {error.strerror}") from None
     with opened:

@@ -34,7 +34,6 @@ from kvorum._io.environment import Environment
 from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import (
     PASSWORD_FILE_VARIABLE,
-    PASSWORD_VARIABLE,
     TOKEN_VARIABLE,
     USER_VARIABLE,
     Login,
@@ -43,7 +42,6 @@ from kvorum._io.login import (
 from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._io.relays import Relays
 from kvorum._io.tracing import SpanTarget, traced
-from kvorum._io.user_warning import warn_application
 from kvorum._kv.browsing import BrowsingMethods
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
@@ -54,7 +52,7 @@ from kvorum._types import Bytes, Duration
 from kvorum._undo.history_methods import HistoryMethods
 from kvorum._undo.revert import RevertMethods
 from kvorum_proto.net.endpoints import Endpoint
-from kvorum_proto.text.stray_characters import stray_character_warning, variable_warnings
+from kvorum_proto.text.stray_characters import check_stray_characters
 
 T = TypeVar("T")
 
@@ -64,10 +62,10 @@ SECURITY_VARIABLES = (
     CERTIFICATE_VARIABLE,
     KEY_VARIABLE,
     USER_VARIABLE,
-    PASSWORD_VARIABLE,
     PASSWORD_FILE_VARIABLE,
     TOKEN_VARIABLE,
 )
+"""The variables to check for stray characters. A password may have any character."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,8 +203,8 @@ class AsyncClient(
             target = _ClusterAddress(default_clients.redirects[-1])
             login = None
         else:
-            for warning in variable_warnings(self._variables, SECURITY_VARIABLES):
-                warn_application(warning)
+            for name in SECURITY_VARIABLES:
+                _check_setting(name, self._variables.get(name, ""), "as an argument")
             parsed = endpoints_of(endpoints, self._variables)
             target = _ClusterAddress(parsed, cluster_id or b"", tls_of(tls, self._variables))
             login = login_of(user, password, token, self._variables, password_file)
@@ -333,11 +331,16 @@ class AsyncClient(
             )
         if namespace is None or namespace is False:
             return Caller
-        if isinstance(namespace, str) and (
-            problem := stray_character_warning(f"the namespace {namespace!r}", namespace)
-        ):
-            raise InvalidRequest(f"{problem}; to keep this name, pass it to the library as bytes")
+        if isinstance(namespace, str):
+            _check_setting(f"the namespace {namespace!r}", namespace, "to the library as bytes")
         return partial(NamespacedCaller, namespace)
+
+
+def _check_setting(subject: str, value: str, alternative: str) -> None:
+    try:
+        check_stray_characters(subject, value)
+    except ValueError as error:
+        raise InvalidRequest(f"{error}, or pass the value {alternative}") from None
 
 
 def _parse_cluster_id(text: str) -> bytes:

@@ -19,7 +19,8 @@ from collections.abc import Coroutine, Sequence
 from kvorum_proto.runtime.server_extra import installation_problem
 from kvorum_proto.text.shorten import shorten
 from kvorum_server import offline
-from kvorum_server.config import Config, ConfigError
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
 from kvorum_server.options import load
 from kvorum_server.storage.errors import StorageError
 

@@ -7,7 +7,6 @@ the value and what is expected.
 """
 
 import argparse
-import dataclasses
 import difflib
 import itertools
 import re
@@ -19,24 +18,18 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, NoReturn
 
-from kvorum_proto.agreement import PROTOCOLS
-from kvorum_proto.files.user_files import decode_text, expand_home
+from kvorum_proto.files.user_files import data_directory, decode_text, expand_home
 from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.text.amounts import amount_of, parse_amount, unit_of
-from kvorum_proto.text.stray_characters import variable_warnings
-from kvorum_server.config import Config, ConfigError
+from kvorum_proto.text.stray_characters import check_stray_characters
+from kvorum_server.config import OPTIONS, Config, Group
+from kvorum_server.config_error import ConfigError
 from kvorum_server.etcd_options import etcd_hint
 from kvorum_server.initial_cluster import (
     InitialCluster,
-    check_name,
-    discovery_name,
-    parse_addresses,
-    split_address,
 )
 
 PREFIX = "KVORUM_"
-DOTS_MAX = 100
-"""Maximum dots in one TOML key. Options are flat, and parsing thousands of levels is slow."""
 FILE_BYTES_MAX = 1 << 20
 """Maximum size of the TOML file. A larger file is not a configuration and is slow to parse."""
 
@@ -63,75 +56,9 @@ CLIENT_VARIABLES = frozenset(
 )
 """Variables that the client library, the CLI or the build use. A node ignores them."""
 
-GROUPS: Mapping[str, str] = {
-    "name": "Identity and cluster",
-    "http_listen": "Probes and metrics",
-    "tls_certificate": "TLS",
-    "audit_log": "Audit",
-    "dns_listen": "DNS",
-    "tick_ms": "Time",
-    "key_bytes_max": "Requests",
-    "session_idle_ms": "Sessions",
-    "lease_ttl_ms_min": "Leases",
-    "transaction_keys_max": "Transactions",
-    "log_bytes_max": "Log, checkpoints, snapshots",
-    "append_bytes_max": "Replication",
-    "history_revisions_max": "State",
-    "switch_interval_us": "Process",
-}
-"""Headings in the help text and the documentation, keyed by the first option of each section."""
-
-CHOICES: Mapping[str, tuple[str, ...]] = {
-    "consensus": PROTOCOLS,
-    "peer_transport": ("frames", "grpc"),
-    "dashboard_editing": ("off", "on"),
-    "tls_client_certificates": ("required", "optional"),
-    "tls_plain": ("refused", "accepted"),
-    "log_level": ("debug", "info", "warning", "error"),
-    "log_format": ("console", "json"),
-}
-
 _KUBERNETES_VARIABLE = re.compile(
     r"KVORUM_(\w+_)?(SERVICE_(HOST|PORT(_\w+)?)|PORT(_\d+_(TCP|UDP)(_(PROTO|PORT|ADDR))?)?)"
 )
-LISTS = frozenset(
-    {
-        "initial_cluster",
-        "join",
-        "queue_metrics_users",
-        "http_hosts",
-        "tls_user_san",
-        "audit_prefixes",
-    }
-)
-"""The options that hold comma-separated items, which a TOML file may also give as an array."""
-_ZONE = re.compile(r"([A-Za-z0-9_-]{1,63}\.){0,16}[A-Za-z0-9_-]{1,63}\.?")
-_ZONE_LENGTH_MAX = 150
-"""This leaves space for subdomains within the DNS limit of 253 characters per name."""
-
-
-def _check_zone(text: str) -> None:
-    if len(text) > _ZONE_LENGTH_MAX or not _ZONE.fullmatch(text):
-        raise ConfigError(
-            f"the option dns_zone must be a DNS zone name of at most {_ZONE_LENGTH_MAX} "
-            "characters, such as kvorum.internal"
-        )
-
-
-_TEXT_CHECKS: Mapping[str, Callable[[str], object]] = {
-    "name": check_name,
-    "listen": split_address,
-    "advertise": split_address,
-    "initial_cluster": InitialCluster.parse,
-    "join": parse_addresses,
-    "discovery_srv": discovery_name,
-    "dns_listen": split_address,
-    "http_listen": split_address,
-    "dns_zone": _check_zone,
-}
-_OPTIONS: Mapping[str, "dataclasses.Field[object]"] = {
-    option.name: option for option in dataclasses.fields(Config)
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,11 +95,9 @@ def load(
         values.setdefault("undo_age_ms", 0)
     elif values.get("history_age_ms"):
         values.setdefault("undo_age_ms", values["history_age_ms"])
-    if "data" in values:
-        values["data"] = expand_home(str(given["data"].value), warn)
     for name in ("tls_certificate", "tls_key", "tls_ca"):
         if values.get(name):
-            values[name] = str(expand_home(str(given[name].value), warn))
+            values[name] = str(expand_home(str(given[name].value)))
     try:
         config = Config(**values)  # type: ignore[arg-type]  # each value has its field's type
         _check_cluster_options(config)
@@ -198,7 +123,7 @@ def default_of(name: str) -> str:
     >>> default_of("log_bytes_max"), default_of("session_idle_ms"), default_of("name")
     ('64MiB', '10min', 'n1')
     """
-    default = _OPTIONS[name].default
+    default = OPTIONS[name].default
     if isinstance(default, bool):
         return str(default).lower()
     return amount_of(name, default) if isinstance(default, int) else str(default)
@@ -222,7 +147,7 @@ def _from_flags(arguments: Sequence[str]) -> dict[str, _RawValue]:
             )
         flag, _, value = argument.partition("=")
         hint = etcd_hint(flag.lstrip("-"), value or following, flag_of)
-        hint = hint or _suggestion(flag, map(flag_of, [*_OPTIONS, "config"]))
+        hint = hint or _suggestion(flag, map(flag_of, [*OPTIONS, "config"]))
         raise ConfigError(f"{flag} is not an option; {hint}")
     return {name: _RawValue(flag_of(name), value) for name, value in vars(known).items()}
 
@@ -237,12 +162,14 @@ def _from_environment(
     warning. Client variables are ignored silently, as are those that Kubernetes sets for a service
     called ``kvorum`` (such as ``KVORUM_PORT_7400_TCP``).
     """
-    names = {variable_of(name): name for name in [*_OPTIONS, "config"]}
+    names = {variable_of(name): name for name in [*OPTIONS, "config"]}
     given: dict[str, _RawValue] = {}
-    for warning in variable_warnings(environment, names):
-        warn(warning)
     for variable, value in environment.items():
         if variable in names:
+            try:
+                check_stray_characters(variable, value)
+            except ValueError as error:
+                raise ConfigError(f"{error}, or pass {flag_of(names[variable])}") from None
             given[names[variable]] = _RawValue(variable, value)
         elif (
             variable.startswith(PREFIX)
@@ -260,24 +187,17 @@ def _from_environment(
 
 
 def _from_file(file: _RawValue) -> dict[str, _RawValue]:
-    path = expand_home(str(file.value), lambda _: None)
+    path = expand_home(str(file.value))
     if path.is_file() and path.stat().st_size > FILE_BYTES_MAX:
         raise ConfigError(
             f"{file.origin}: {path} has more than {FILE_BYTES_MAX >> 20} MiB, which is too large "
             "for a configuration file"
         )
     try:
-        text = decode_text(path.read_bytes())
-        if any(line.partition("=")[0].count(".") > DOTS_MAX for line in text.splitlines()):
-            raise RecursionError  # reported below, like deep nesting that the parser detects
-        values = tomllib.loads(text.replace("\r\n", "\n").replace("\r", "\n"))
+        values = tomllib.loads(decode_text(path.read_bytes()))
     except OSError as error:
         raise ConfigError(f"{file.origin}: cannot read {path}: {error.strerror}") from None
-    except RecursionError:
-        raise ConfigError(
-            f"{file.origin}: {path} is nested too deeply; put options at the top level"
-        ) from None
-    except ValueError as error:  # invalid TOML or UTF-8, or a number with thousands of digits
+    except (RecursionError, ValueError) as error:
         raise ConfigError(f"{file.origin}: {path} is not TOML: {error}") from None
     for key, value in values.items():
         if isinstance(value, dict):
@@ -285,8 +205,8 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
                 f"[{key}] in {path} is a table, but the configuration file does not support TOML "
                 "tables; put options at the top level"
             )
-        if key not in _OPTIONS:  # a typo would otherwise leave the default in effect
-            hint = etcd_hint(key, value, str) or _suggestion(key, _OPTIONS)
+        if key not in OPTIONS:  # a typo would otherwise leave the default in effect
+            hint = etcd_hint(key, value, str) or _suggestion(key, OPTIONS)
             raise ConfigError(f"{key} in {path} is not an option; {hint}")
     return {key: _RawValue(f"{key} in {path}", value) for key, value in values.items()}
 
@@ -295,7 +215,7 @@ def _suggestion(word: str, candidates: Iterable[str]) -> str:
     names = list(candidates)
     completions = [name for name in names if name.startswith(word)]
     near = completions[0] if len(completions) == 1 else _nearest(word, names)
-    return f"did you mean {near}?" if near else "kvorum-server --help lists all options"
+    return f"did you mean {near}?" if near else "kvorum-server --help lists the options"
 
 
 def _nearest(word: str, candidates: Iterable[str]) -> str | None:
@@ -315,14 +235,15 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
 
     Environment variables in paths are not expanded.
     """
-    if _OPTIONS[name].type is bool:
+    option = OPTIONS[name]
+    if isinstance(option.default, bool):
         return _boolean(name, given)
-    if _OPTIONS[name].type is int:
+    if option.minimum is not None:
         try:
-            return parse_amount(name, str(given.value), _OPTIONS[name].metadata["minimum"])
+            return parse_amount(name, str(given.value), option.minimum)
         except ValueError as error:
             raise given.invalid(str(error)) from None
-    if name in LISTS and isinstance(given.value, list):
+    if option.is_list and isinstance(given.value, list):
         if not all(isinstance(item, str) and item and "," not in item for item in given.value):
             raise given.invalid(
                 f"each array item of the option {name} must be a non-empty quoted string without "
@@ -331,17 +252,20 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
         given = _RawValue(given.origin, ",".join(given.value))
     if not isinstance(given.value, str):
         raise given.invalid(f"the option {name} must be a quoted string")
-    if _OPTIONS[name].type is Path:
+    if isinstance(option.default, Path):
         if not given.value:
             raise given.invalid(f"the option {name} must be a path and cannot be empty")
-        return Path(given.value)
-    if not given.value and not _OPTIONS[name].default:
-        return ""  # an option whose default is empty can be reset without passing the checks
-    if name in CHOICES and given.value not in CHOICES[name]:
-        raise given.invalid(f"the option {name} must be {' or '.join(CHOICES[name])}")
-    if name in _TEXT_CHECKS:
         try:
-            _TEXT_CHECKS[name](given.value)
+            return data_directory(given.value)
+        except ValueError as error:
+            raise ConfigError(f"{given.origin}: {error}") from None
+    if not given.value and not option.default:
+        return ""  # an option whose default is empty can be reset without passing the checks
+    if option.choices and given.value not in option.choices:
+        raise given.invalid(f"the option {name} must be {' or '.join(option.choices)}")
+    if option.check is not None:
+        try:
+            option.check(given.value)
         except ConfigError as error:
             raise ConfigError(
                 f"{given.origin} is {given.value!r}, which is invalid: {error}"
@@ -401,7 +325,8 @@ def _parser() -> argparse.ArgumentParser:
             key of the TOML file (tick_ms = 25). Flags override the environment, which
             overrides the file. Defaults are shown in brackets. BYTES accepts the suffixes
             KiB to TiB or Ki to Ti (powers of 1024) and kB to TB (powers of 1000); MS
-            accepts ms, s, min, h, d and w. Examples: 64MiB, 512Mi, 1h30m, 7d.
+            accepts ms, s, min, h, d and w. Examples: 64MiB, 512Mi, 1h30m, 7d. The
+            manual also lists advanced options, which rarely need a change.
 
             Tools for the data directory of a stopped node (each has its own --help):
               kvorum-server verify   check the directory without changing it
@@ -422,28 +347,28 @@ def _parser() -> argparse.ArgumentParser:
         help="Show the version and exit.",
     )
     general.add_argument("--config", metavar="FILE", help="Read options from a TOML file.")
-    group = general
-    for name, option in _OPTIONS.items():
-        if name in GROUPS:
-            group = parser.add_argument_group(GROUPS[name])
-        bare: dict[str, Any] = {"nargs": "?", "const": "true"} if option.type is bool else {}
-        group.add_argument(
-            flag_of(name), metavar=_placeholder(name), help=_help(name, option), **bare
+    headings = {group: parser.add_argument_group(group.value) for group in Group}
+    for name, option in OPTIONS.items():
+        is_flag = isinstance(option.default, bool)
+        bare: dict[str, Any] = {"nargs": "?", "const": "true"} if is_flag else {}
+        text = argparse.SUPPRESS if option.group is Group.ADVANCED else _help(name)
+        headings[option.group].add_argument(
+            flag_of(name), metavar=_placeholder(name), help=text, **bare
         )
     return parser
 
 
 def _placeholder(name: str) -> str:
-    if name in CHOICES:
-        return "|".join(CHOICES[name])
-    if _OPTIONS[name].type is bool:
+    option = OPTIONS[name]
+    if option.choices:
+        return "|".join(option.choices)
+    if isinstance(option.default, bool):
         return "true|false"
-    if _OPTIONS[name].type is int:
+    if isinstance(option.default, int):
         return unit_of(name).upper()
-    return "DIRECTORY" if _OPTIONS[name].type is Path else "TEXT"
+    return "DIRECTORY" if isinstance(option.default, Path) else "TEXT"
 
 
-def _help(name: str, option: "dataclasses.Field[object]") -> str:
-    text = str(option.metadata["help"])
-    default = default_of(name)
+def _help(name: str) -> str:
+    text, default = OPTIONS[name].help, default_of(name)
     return (f"{text} [{default}]" if default else text).replace("%", "%%")

@@ -31,9 +31,8 @@ from kvorum_cli.internals.archive import (
 )
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
-from kvorum_cli.views.output import write_json, write_line, write_note
+from kvorum_cli.views.output import write_json, write_line
 from kvorum_proto.command_pb2 import RecordArchive
-from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.text.amounts import AmbiguousDuration, duration_ms, human_size
 from kvorum_proto.text.quoting import printable
 
@@ -84,7 +83,6 @@ def follow(archive: str, keep: float | None, interval: float) -> None:
     added once a day. Runs until SIGTERM or Ctrl-C. ARCHIVE is a directory or s3://BUCKET/PREFIX. S3
     is configured with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
     """
-    expand_home(archive, write_note)  # warns about a directory that is named "~"
     store, _ = open_store(archive, create=True)
 
     async def run(client: AsyncClient) -> None:

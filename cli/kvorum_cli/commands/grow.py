@@ -24,7 +24,7 @@ from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals import CATALOG_GROUP
 from kvorum_cli.local.cluster import LocalCluster, ManifestNode
-from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, call, settings, tls_paths
+from kvorum_cli.settings import DATA_DEFAULT, Command, DataPath, Number, call, settings, tls_paths
 from kvorum_cli.views.output import write_json, write_note
 
 
@@ -38,7 +38,7 @@ from kvorum_cli.views.output import write_json, write_note
 @click.argument("nodes", type=Number(1, NODES_MAX))
 @click.option(
     "--data",
-    type=UserPath(file_okay=False, path_type=Path),
+    type=DataPath(),
     default=DATA_DEFAULT,
     metavar="DIRECTORY",
     help=f"Data directory of 'kvorum up'. [{DATA_DEFAULT}]",

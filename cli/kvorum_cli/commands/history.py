@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import AsyncIterator
+import warnings
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from datetime import datetime
 
 import click
@@ -12,7 +14,7 @@ import click
 from kvorum import AsyncClient, BulkChange, Event
 from kvorum_cli.commands.kv import Point, optional_bytes, quoted_key
 from kvorum_cli.exits import ARCHIVE_HINT, Exit, Stop
-from kvorum_cli.settings import Command, Number, call, settings, warnings_as_notes
+from kvorum_cli.settings import Command, Number, call, settings
 from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
 
 
@@ -99,7 +101,7 @@ def history(
                 write_line(_line(event, is_long=long or name is None or is_terminal))
         return len(events)
 
-    with warnings_as_notes():
+    with _warnings_as_notes():
         count = call(show, quoted_key(given))
     if not count:
         problem = "has no matching change" if since or until or author else "not found"
@@ -161,3 +163,14 @@ def _json_version(event: Event) -> dict[str, object]:
         fields |= json_field("value", event.value)
         fields |= {"version": event.version, "lease": event.lease}
     return fields
+
+
+@contextmanager
+def _warnings_as_notes() -> Iterator[None]:
+    """Print the SDK's warnings as ``kvorum: warning: ...`` lines when the block ends."""
+    with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
+        try:
+            yield
+        finally:  # a warning may explain the error
+            for warning in caught:
+                write_note(f"warning: {warning.message}")

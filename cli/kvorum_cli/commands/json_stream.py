@@ -13,8 +13,6 @@ import re
 from collections.abc import Iterator
 from typing import BinaryIO
 
-from kvorum_proto.files.user_files import encoding_of
-
 CHUNK_BYTES = 1 << 16
 VALUE_CHARACTERS_MAX = 16 << 20
 """The maximum length of one JSON value in the input.
@@ -54,10 +52,10 @@ class JsonStream:
     """
 
     def __init__(self, file: BinaryIO) -> None:
-        head = file.read(2)
-        if head == _GZIP:
+        head = file.read(4)  # enough to detect the encoding
+        if head.startswith(_GZIP):
             raise InputError(1, "the file is compressed; use 'gunzip -c FILE | kvorum import -'")
-        decoder = codecs.getincrementaldecoder(encoding_of(head))("surrogateescape")
+        decoder = codecs.getincrementaldecoder(json.detect_encoding(head))("surrogateescape")
         self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
         self._parse = json.JSONDecoder().raw_decode
         self._file = file

@@ -18,7 +18,7 @@ import click
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, ManifestNode, lock_directory
 from kvorum_cli.local.supervisor import run_detached, run_in_foreground
-from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, settings
+from kvorum_cli.settings import DATA_DEFAULT, Command, DataPath, Number, settings
 from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_proto.agreement import PROTOCOLS, REPLICAS_DEFAULT_HELP
 
@@ -37,7 +37,7 @@ NODES_MAX = 15
 @click.option("--nodes", type=Number(1, NODES_MAX), metavar="N", help="Number of nodes. [3]")
 @click.option(
     "--data",
-    type=UserPath(file_okay=False, path_type=Path),
+    type=DataPath(),
     default=DATA_DEFAULT,
     metavar="DIRECTORY",
     help=f"Directory for data and logs. [{DATA_DEFAULT}]",
@@ -151,7 +151,7 @@ def _missing(cluster: LocalCluster, *, detach: bool) -> list[ManifestNode]:
 )
 @click.option(
     "--data",
-    type=UserPath(file_okay=False, path_type=Path),
+    type=DataPath(),
     default=DATA_DEFAULT,
     metavar="DIRECTORY",
     help=f"Data directory of 'kvorum up'. [{DATA_DEFAULT}]",

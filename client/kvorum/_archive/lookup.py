@@ -39,7 +39,7 @@ def is_archive(location: str) -> bool:
     is_path = location not in ("", "-")
     if URL.match(location):
         return True
-    return is_path and expand_home(location, str).is_dir()
+    return is_path and expand_home(location).is_dir()
 
 
 def _split_run(location: str) -> tuple[str, int | None]:
@@ -69,7 +69,7 @@ def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]
 
 def _store_at(location: str, *, create: bool) -> Store:
     if location not in ("", "-") and not URL.match(location):
-        return DirectoryStore(expand_home(location, str), create=create)
+        return DirectoryStore(expand_home(location), create=create)
     # The error message omits the location, which may contain credentials.
     if not S3_URL.fullmatch(location):
         raise InvalidArchive(

@@ -15,7 +15,7 @@ def reported_location(location: str) -> str:
     """Return the name under which the cluster knows the archive at `location`."""
     if URL.match(location):
         return location.rstrip("/")
-    return _encodable(os.path.abspath(expand_home(location, str)))
+    return _encodable(os.path.abspath(expand_home(location)))
 
 
 def _encodable(text: str) -> str:

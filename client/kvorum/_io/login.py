@@ -370,7 +370,7 @@ def login_of(
         password = environment.get(PASSWORD_VARIABLE) or None
     if password_file is None:
         return Login(user, password)
-    path = str(expand_home(os.fspath(password_file), lambda _: None).absolute())
+    path = str(expand_home(os.fspath(password_file)).absolute())
     try:
         return Login(user, read_password_file(path), password_file=path)
     except ValueError as error:

@@ -12,7 +12,7 @@ def read_password_file(path: str | os.PathLike[str]) -> str:
     """Raise ValueError, naming the file, if it is unreadable, is empty or has several lines."""
     name = os.fspath(path)
     try:
-        with open(expand_home(name, lambda _: None), "rb") as file:
+        with open(expand_home(name), "rb") as file:
             return read_password_from(file, name)
     except OSError as error:
         shown = name if name.isprintable() else repr(name)

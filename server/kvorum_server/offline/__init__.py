@@ -13,12 +13,10 @@ import argparse
 import importlib
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import NoReturn
 
-from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.text.shorten import shorten
-from kvorum_server.config import ConfigError
+from kvorum_server.config_error import ConfigError
 from kvorum_server.storage.errors import StorageError
 
 TOOLS = {
@@ -42,11 +40,6 @@ class ToolOptions(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         raise ConfigError(f"{message}; see '{self.prog} --help'")
-
-
-def path_of(word: str) -> Path:
-    """Return an option value as a path, expanding ``~`` even in the form ``--data=~/x``."""
-    return expand_home(word, lambda line: print(f"kvorum-server: {line}", file=sys.stderr))
 
 
 def report_error(line: str, code: int) -> int:

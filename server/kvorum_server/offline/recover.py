@@ -19,8 +19,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.offline import ToolError, ToolOptions, path_of
+from kvorum_server.offline import ToolError, ToolOptions
 from kvorum_server.offline.new_cluster import force_new_cluster
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import state_of
@@ -86,7 +87,9 @@ def _parse_arguments(arguments: Sequence[str]) -> Namespace:
         "recover",
         "Skip an entry that cannot be applied, or create a new cluster from one survivor.",
     )
-    options.add_argument("--data", type=path_of, required=True, help="Directory of a stopped node.")
+    options.add_argument(
+        "--data", type=expand_home, required=True, help="Directory of a stopped node."
+    )
     what = options.add_mutually_exclusive_group(required=True)
     what.add_argument(
         "--skip-entry",
@@ -107,7 +110,7 @@ def _parse_arguments(arguments: Sequence[str]) -> Namespace:
     )
     options.add_argument(
         "--also",
-        type=path_of,
+        type=expand_home,
         action="append",
         default=[],
         metavar="DIRECTORY",

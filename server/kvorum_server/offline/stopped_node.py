@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from kvorum_server.config import ConfigError
+from kvorum_server.config_error import ConfigError
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import Findings

@@ -9,9 +9,10 @@ disk therefore implies full access to the cluster.
 
 from collections.abc import Sequence
 
+from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.tokens import RESCUE, make_token
-from kvorum_server.offline import ToolError, ToolOptions, path_of
+from kvorum_server.offline import ToolError, ToolOptions
 from kvorum_server.offline.replay import replayed_catalog
 from kvorum_server.offline.stopped_node import stopped_node
 from kvorum_server.offline.verify import state_of
@@ -28,7 +29,9 @@ def main(arguments: Sequence[str]) -> int:
         "Print a token with all permissions, valid for one hour. Restart the node, then run "
         "KVORUM_TOKEN=... kvorum user passwd NAME.",
     )
-    options.add_argument("--data", type=path_of, required=True, help="Directory of a stopped node.")
+    options.add_argument(
+        "--data", type=expand_home, required=True, help="Directory of a stopped node."
+    )
     given = options.parse_args(arguments)
     with stopped_node(given.data) as (_, check), state_of(given.data) as engine:
         encoded = check.reading.state.bootstrap

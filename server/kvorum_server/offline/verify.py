@@ -15,9 +15,11 @@ from tempfile import TemporaryDirectory
 from google.protobuf import text_format
 from google.protobuf.message import DecodeError
 
+from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config, ConfigError
-from kvorum_server.offline import ToolOptions, path_of
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
+from kvorum_server.offline import ToolOptions
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
 from kvorum_server.offline.report import DirectoryReport, Findings, ReplicaReport
 from kvorum_server.offline.row_check import RowCheck
@@ -48,7 +50,9 @@ _FILE_AND_OFFSET = re.compile(r"(\d+\.sst) offset (\d+)")
 def main(arguments: Sequence[str]) -> int:
     """Run ``kvorum-server verify``. Return 0 on success, or 1 if corruption was found."""
     options = ToolOptions("verify", "Check a data directory without changing it.")
-    options.add_argument("--data", type=path_of, required=True, help="Directory of a stopped node.")
+    options.add_argument(
+        "--data", type=expand_home, required=True, help="Directory of a stopped node."
+    )
     options.add_argument(
         "--output", choices=("text", "json"), default="text", help="Format of the report. [text]"
     )

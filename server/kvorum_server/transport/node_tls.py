@@ -9,7 +9,8 @@ from kvorum_proto.net.certificate_names import names_in, node_host
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, Stream, StreamBroken, TlsNotSupported
-from kvorum_server.config import Config, ConfigError
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
 
 AnyStream: TypeAlias = Stream | grpc_stream.GrpcStream
 Dial: TypeAlias = Callable[..., Awaitable[AnyStream]]

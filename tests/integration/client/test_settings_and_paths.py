@@ -7,7 +7,7 @@ import pytest
 from kvorum import AsyncClient, Client, InvalidRequest
 from kvorum.testing import Cluster
 from kvorum_cli.main import run
-from kvorum_proto.text.stray_characters import variable_warnings
+from kvorum_server.config_error import ConfigError
 from kvorum_server.options import load
 
 
@@ -45,25 +45,15 @@ def test_namespace_variable_requires_the_argument(node, monkeypatch):
         assert kv.get("team/key").text == "inside"
 
 
-def test_quoted_variables_warn_without_showing_their_values(node, monkeypatch):
-    monkeypatch.setenv("KVORUM_TOKEN", '"secret"')
-    with pytest.warns(UserWarning, match="KVORUM_TOKEN is enclosed in quotes") as caught:
+@pytest.mark.parametrize(("value", "problem"), [('"secret"', "quotes"), ("secret\r", "CRLF")])
+def test_variable_with_stray_characters_is_rejected(node, monkeypatch, value, problem):
+    monkeypatch.setenv("KVORUM_TOKEN", value)
+    with pytest.raises(InvalidRequest, match=f"KVORUM_TOKEN .*{problem}") as raised:
         AsyncClient(node.endpoints)
-    assert "secret" not in str(caught[0].message)
-    warnings = []
-    load([], {"KVORUM_DATA": '"data"'}, warnings.append)
-    assert warnings[0].startswith("KVORUM_DATA is enclosed in quotes")
-    for password in ('"', "'tis", "\"mixed'"):
-        assert variable_warnings({"KVORUM_PASSWORD": password}, ["KVORUM_PASSWORD"]) == []
-
-
-def test_password_with_carriage_return_warns_without_showing_it(node, monkeypatch):
-    monkeypatch.setenv("KVORUM_USER", "ann")
-    monkeypatch.setenv("KVORUM_PASSWORD", "secret\r")
-    with pytest.warns(UserWarning, match="KVORUM_PASSWORD ends with a carriage return") as caught:
-        AsyncClient(node.endpoints)
-    assert "secret" not in str(caught[0].message)
-    assert variable_warnings({"KVORUM_PASSWORD": " secret "}, ["KVORUM_PASSWORD"]) == []
+    assert "secret" not in str(raised.value)
+    with pytest.raises(ConfigError, match=f"KVORUM_DATA .*{problem}.* or pass --data"):
+        load([], {"KVORUM_DATA": value})
+    assert str(load(["--data", value], {}).data) == value
 
 
 @pytest.mark.parametrize("name", ["TLS_CA", "PASSWORD_FILE", "BALANCING", "TRANSPORT"])
@@ -73,13 +63,6 @@ def test_cli_error_names_carriage_return(node, name, monkeypatch, capsys):
     monkeypatch.setenv(f"KVORUM_{name}", "value\r")
     assert run(["--endpoints", node.endpoints, "get", "key"]) != 0
     assert "\\r" in capsys.readouterr().err
-
-
-def test_data_directory_with_carriage_return_warns_and_is_kept():
-    warnings = []
-    config = load([], {"KVORUM_DATA": "data\r"}, warnings.append)
-    assert config.data.name == "data\r"
-    assert warnings[0].startswith("KVORUM_DATA ends with a carriage return")
 
 
 def test_backup_replaces_path_only_when_complete(node, tmp_path):

@@ -4,7 +4,6 @@
 ``docs/operate/configuration.md``, and the SDK reference.
 """
 
-import dataclasses
 import os
 import re
 import subprocess
@@ -16,9 +15,9 @@ import pytest
 import kvorum
 from kvorum_proto.text.amounts import amount_of
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS
-from kvorum_server.config import Config
+from kvorum_server.config import OPTIONS, Group, Option
 from kvorum_server.consensus.quorum import election_quorum, majority, write_quorum
-from kvorum_server.options import CLIENT_VARIABLES, GROUPS, default_of
+from kvorum_server.options import CLIENT_VARIABLES, default_of
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from kvorum_server.types import Configuration
 from tests.kit.docs import ROOT, anchors
@@ -32,52 +31,29 @@ SOURCE_ROOTS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "
 
 TABLE_START = "<!-- Generated from server/kvorum_server/config.py by `make fix`. -->\n"
 TABLE_END = "<!-- End of generated text. -->\n"
-ADVANCED = (
-    "entry_commands_max",
-    "entry_bytes_max",
-    "apply_commands_max",
-    "turn_reply_bytes_max",
-    "scan_slice_rows",
-    "backup_slice_rows",
-    "compaction_slice_rows",
-    "state_hash_slice_rows",
-    "checkpoint_entries",
-    "checkpoint_age_ms",
-    "claim_idle_ms",
-    "log_tail_entries",
-    "append_inflight_max",
-    "learner_lag_entries_max",
-    "reconnect_wait_ms_max",
-    "switch_interval_us",
-)
-"""The options that the page lists in a last section instead of under their topic."""
 
 
 def read(path: str | Path) -> str:
     return (ROOT / path).read_text(encoding="utf-8")
 
 
-def option_row(option: dataclasses.Field[object]) -> str:
-    shown = f"`{default_of(option.name)}`" if default_of(option.name) else "none"
-    description = str(option.metadata["help"])
-    minimum = option.metadata["minimum"]
-    if minimum is not None and minimum > 1:
-        description += f" At least {amount_of(option.name, minimum)}."
-    if option.name in CLUSTER_SETTINGS:
+def option_row(name: str, option: Option) -> str:
+    shown = f"`{default_of(name)}`" if default_of(name) else "none"
+    description = option.help
+    if option.minimum is not None and option.minimum > 1:
+        description += f" At least {amount_of(name, option.minimum)}."
+    if name in CLUSTER_SETTINGS:
         description += " [Cluster limit](#cluster-limits)."
-    return f"| `{option.name}` | {shown} | {description} |\n"
+    return f"| `{name}` | {shown} | {description} |\n"
 
 
 def option_tables() -> Iterator[str]:
-    columns = "| option | default | meaning |\n|---|---|---|\n"
-    options = {option.name: option for option in dataclasses.fields(Config)}
-    for name, option in options.items():
-        if name in GROUPS:
-            yield f"\n### {GROUPS[name]}\n\n{columns}"
-        if name not in ADVANCED:
-            yield option_row(option)
-    yield f"\n### Advanced\n\nThese internal limits rarely need a change.\n\n{columns}"
-    yield from (option_row(options[name]) for name in ADVANCED)
+    for group in Group:
+        yield f"\n### {group.value}\n\n"
+        if group is Group.ADVANCED:
+            yield "These internal limits rarely need a change, and `--help` omits them.\n\n"
+        yield "| option | default | meaning |\n|---|---|---|\n"
+        yield from (option_row(name, one) for name, one in OPTIONS.items() if one.group is group)
 
 
 def test_option_table_matches_config() -> None:

@@ -10,7 +10,7 @@ from kvorum_cli.local.cluster import load_manifest
 from kvorum_cli.main import run
 from kvorum_cli.settings import UserPath
 from kvorum_proto.files.user_files import decode_text, expand_home
-from kvorum_server.offline import path_of
+from kvorum_server.config_error import ConfigError
 from kvorum_server.options import load
 
 TEXT = "name = 'n1' # Größe 日本\n"
@@ -31,9 +31,9 @@ def test_unambiguous_encodings_are_decoded(data: bytes) -> None:
     assert decode_text(data) == TEXT
 
 
-def test_classic_mac_line_endings_are_converted() -> None:
+def test_line_endings_are_converted() -> None:
     assert decode_text(b"then\r put a 1\r") == "then\n put a 1\n"
-    assert decode_text(b'then\r\n put a "1\r2"\r\n') == 'then\r\n put a "1\r2"\r\n'
+    assert decode_text(b"then\r\n put a 1\r\n") == "then\n put a 1\n"
 
 
 @pytest.mark.parametrize("data", [b"", b"\xef\xbb\xbf", b"\xff\xfe"])
@@ -45,7 +45,7 @@ def test_empty_file_decodes_to_empty_string(data: bytes) -> None:
     ("data", "message"),
     [
         ("a\nGröße".encode("cp1252"), "line 2 is not UTF-8; save the file as UTF-8"),
-        ("a\nb".encode("utf-16")[:-1], "line 2 is not UTF-16; save the file as UTF-8"),
+        ("a\nb".encode("utf-16")[:-1], "line 2 is not UTF-16-LE; save the file as UTF-8"),
     ],
 )
 def test_undecodable_file_error_names_line(data: bytes, message: str) -> None:
@@ -81,22 +81,23 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_leading_tilde_expands_to_home(home: Path) -> None:
-    warnings: list[str] = []
-    assert expand_home("~/kv", warnings.append) == home / "kv"
-    assert expand_home("~", warnings.append) == home
+    assert expand_home("~/kv") == home / "kv"
+    assert expand_home("~") == home
     for other in ("~kv", "./~/kv", "/kv/~", "kv~"):
-        assert expand_home(other, warnings.append) == Path(other)
-    assert not warnings
+        assert expand_home(other) == Path(other)
 
 
-def test_existing_literal_tilde_directory_is_used_with_warning(home: Path) -> None:
+def test_data_below_a_directory_named_tilde_is_not_ignored(home: Path, capsys) -> None:
     Path("~/kv").mkdir(parents=True)
-    warnings: list[str] = []
-    assert expand_home("~/kv", warnings.append) == Path("~/kv")
-    (warning,) = warnings
-    assert str(Path.cwd() / "~/kv") in warning
-    assert f"move the data to {home}/kv" in warning
-    assert expand_home("~/other", warnings.append) == home / "other"
+    remedy = f"{Path.cwd() / '~/kv'} exists; move that directory to {home}/kv"
+    with pytest.raises(ConfigError) as raised:
+        load(["--data=~/kv"], {})
+    assert remedy in str(raised.value)
+    assert run(["up", "--data=~/kv"]) == 2
+    assert remedy in capsys.readouterr().err
+    assert not home.exists()
+    assert load(["--data=./~/kv"], {}).data == Path("~/kv")
+    assert load(["--data=~/other"], {}).data == home / "other"
 
 
 def test_server_and_cli_expand_tilde(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -105,12 +106,8 @@ def test_server_and_cli_expand_tilde(home: Path, capsys: pytest.CaptureFixture[s
     assert load(["--config=~/node.toml"], {}).data == home / "kv"
     assert load([], {"KVORUM_DATA": "~/kv"}).data == home / "kv"
     assert load(["--data=./~/kv"], {}).data == Path("./~/kv")
-    assert path_of("~/kv") == home / "kv"
     command = click.Command("x", params=[click.Option(["--data"], type=UserPath(path_type=Path))])
     assert command.make_context("x", ["--data=~/kv"]).params == {"data": home / "kv"}
     (home / "change.txn").write_text("put a 1\n")
     assert run(["txn", "--file=~/change.txn"]) == 2
     assert "line 1: 'put' appears before the first heading" in capsys.readouterr().err
-    Path("~").mkdir()
-    assert path_of("~") == Path("~")
-    assert "kvorum-server: ~ refers to " in capsys.readouterr().err

@@ -7,12 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import MIB, Config, ConfigError
+from kvorum_server.config import MIB, OPTIONS, Config, Group
+from kvorum_server.config_error import ConfigError
 from kvorum_server.etcd_options import EQUIVALENTS
 from kvorum_server.options import (
-    CHOICES,
     FILE_BYTES_MAX,
-    GROUPS,
     default_of,
     flag_of,
     load,
@@ -192,7 +191,7 @@ def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
 
 
 def test_unknown_option_without_match_points_to_help() -> None:
-    assert reason(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists all options"
+    assert reason(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists the options"
     assert reason(["serve"]) == (
         "unexpected argument 'serve': options start with --; kvorum-server --help lists the "
         "options and subcommands"
@@ -280,19 +279,14 @@ def test_oversized_or_deeply_nested_file_is_rejected(tmp_path: Path) -> None:
         == f"--config: {huge} has more than 1 MiB, which is too large for a configuration file"
     )
     deep = write(tmp_path / "deep.toml", f"tick_ms = {'[' * 5000}{']' * 5000}\n")
-    assert reason(["--config", deep]) == (
-        f"--config: {deep} is nested too deeply; put options at the top level"
-    )
-    for line in (f"{'x.' * 30_000}x = 1", f"[{'x.' * 30_000}x]"):
-        deep = write(tmp_path / "deep.toml", line)
-        assert reason(["--config", deep]).endswith("put options at the top level")
+    assert reason(["--config", deep]).startswith(f"--config: {deep} is not TOML: ")
     long = write(tmp_path / "long.toml", f"tick_ms = {'9' * 5000}\n")
     assert reason(["--config", long]).startswith(f"--config: {long} is not TOML: ")
 
 
-@pytest.mark.parametrize("name", CHOICES)
+@pytest.mark.parametrize("name", [name for name in NAMES if OPTIONS[name].choices])
 def test_invalid_choice_is_rejected(name: str) -> None:
-    expected = " or ".join(CHOICES[name])
+    expected = " or ".join(OPTIONS[name].choices)
     assert (
         reason([flag_of(name), "loud"])
         == f"{flag_of(name)} is 'loud'; the option {name} must be {expected}"
@@ -320,21 +314,17 @@ def test_name_must_be_in_initial_cluster() -> None:
     )
 
 
-def test_help_explains_every_option_with_its_default(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_explains_all_but_the_advanced_options(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         load(["--help"], {})
     assert ended.value.code == 0
     text = " ".join(capsys.readouterr().out.split())
-    for option in dataclasses.fields(Config):
-        assert f"{flag_of(option.name)} " in text
-        assert " ".join(option.metadata["help"].split()[:4]) in text
-    assert all(f"{heading}:" in text for heading in GROUPS.values())
+    for name, option in OPTIONS.items():
+        is_shown = option.group is not Group.ADVANCED
+        assert (f"{flag_of(name)} " in text) == is_shown
+        assert (f"{option.group.value}:" in text) == is_shown
+        assert not is_shown or " ".join(option.help.split()[:4]) in text
     assert "[64MiB]" in text
-
-
-def test_headings_belong_to_options_that_exist() -> None:
-    assert set(GROUPS) <= set(NAMES)
-    assert next(iter(GROUPS)) == NAMES[0]
 
 
 def test_unit_is_derived_from_option_name() -> None:

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from kvorum_server.config import Config, ConfigError
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
 from kvorum_server.discovery.members import view_of
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, ZoneView

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
-from kvorum_server.config import Config, ConfigError
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
 from kvorum_server.events import Bootstrapped
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.multigroup.membership import REPORT_TICKS

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import Config, ConfigError
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.node.startup_checks import address_warning, check_first_start, check_restart
 from kvorum_server.placement.bootstrap import make_bootstrap

@@ -1,0 +1,5 @@
+"""The error for invalid options, apart from ``config.py`` so that the checks can import it."""
+
+
+class ConfigError(ValueError):
+    """An option is missing, unknown or invalid. The message names the option and the remedy."""
