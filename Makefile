@@ -265,7 +265,7 @@ fix: $(INSTALLED) ## Format the code, fix lint errors and regenerate the tables 
 	@$(BIN)/ruff check --fix --quiet . || true
 	@$(BIN)/ruff format --quiet .
 	@UPDATE_GOLDEN=1 $(BIN)/pytest --quiet tests/unit/project/test_docs.py tests/unit/project/test_reliability_docs.py \
-	  tests/unit/project/test_level_docs.py tests/unit/project/test_monitoring_docs.py tests/unit/cli/test_cli_docs.py
+	  tests/unit/project/test_monitoring_docs.py tests/unit/cli/test_cli_docs.py
 
 .PHONY: docs
 docs: $(DOCS_READY) ## Build the documentation into build/docs and validate its links and anchors

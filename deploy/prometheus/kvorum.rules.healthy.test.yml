@@ -133,17 +133,12 @@ tests:
     promql_expr_test:
       - {expr: *ever, eval_time: 2h30m, exp_samples: []}
 
-  - name: backups of a new cluster, of a mixed cluster, and of a cluster below feature level 5
+  - name: backups of a new cluster, and of a cluster with a node that lags
     interval: 5m
     input_series:
       - {series: 'up{job="kvorum", instance="n1"}', values: "1x30"}
       - {series: 'kvorum_node_info{job="kvorum", instance="n1", version="0.3.0"}', values: "1x30"}
       - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n1", group="1"}', values: "0x20 6300x10"}
-      # The node of release 0.2 serves the backups and does not export their time.
-      - {series: 'kvorum_node_info{job="kvorum-mixed", instance="n1", version="0.2.0"}', values: "1x30"}
-      - {series: 'kvorum_node_info{job="kvorum-mixed", instance="n2", version="0.3.0"}', values: "1x30"}
-      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum-mixed", instance="n2", group="1"}', values: "-500000x30"}
-      # Only the node that served a backup knows its time.
       - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum-other", instance="n1", group="1"}', values: "-3600x30"}
       - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum-other", instance="n2", group="1"}', values: "-500000x30"}
     promql_expr_test:

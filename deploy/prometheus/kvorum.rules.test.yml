@@ -113,7 +113,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvorumNoLeader", severity="critical", job="kvorum"}', value: 1}
 
-  - name: all replicas of a partition are down in a cluster of release 0.2
+  - name: all replicas of a partition are down, and no node reports the number of partitions
     interval: 1m
     input_series:
       - {series: 'up{job="kvorum", instance="n1"}', values: "1x240"}
@@ -285,7 +285,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvorumSnapshotsAgainAndAgain", severity="warning", job="kvorum", instance="n2"}', value: 1}
 
-  - name: a transaction stays in doubt in two partitions, and one node runs release 0.2
+  - name: a transaction stays in doubt in two partitions
     interval: 1m
     input_series:
       - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n1", group="1"}', values: "0+60x214 0x20"}

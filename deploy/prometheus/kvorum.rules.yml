@@ -34,7 +34,7 @@ groups:
           max by (job, group)
           (kvorum_group_has_leader or 0 * last_over_time(kvorum_group_has_leader[1h]))
           or (0 * last_over_time(job_group:kvorum_group_has_leader:max[1h]) and on (job) up == 0)
-      # The groups are the partitions and the catalog. Nodes before 0.3.0 lack kvorum_partitions.
+      # The groups are the partitions and the catalog. If all nodes are down, none reports their number.
       - record: job:kvorum_groups_without_leader:count
         expr: >-
           (max by (job) (kvorum_partitions) + 1
@@ -47,8 +47,7 @@ groups:
         expr: >-
           max by (job, group, peer)
           (kvorum_replication_lag_entries and on (job, instance, peer) kvorum_peer_connected == 1)
-      # The log and the state may be on separate disks, each with its own trend. Nodes before release
-      # 0.7 report only one disk.
+      # The log and the state may be on separate disks, each with its own trend.
       - record: job_instance_directory:kvorum_free_bytes:current
         expr: kvorum_directory_free_bytes or ignoring (directory) kvorum_disk_free_bytes
       # Free space falls between compactions and then recovers. These two rules compare its peaks in
@@ -61,18 +60,15 @@ groups:
         expr: >-
           max_over_time(job_instance_directory:kvorum_free_bytes:current[20m] offset 20m)
           - max_over_time(job_instance_directory:kvorum_free_bytes:current[20m])
-      # Keeps its last result while a node is down, because below feature level 5 only the node that
-      # served a backup knows its time.
+      # Keeps its last result while a node is down, because the others may not have the catalog's
+      # latest record.
       - record: job_group:kvorum_group_backup_timestamp_seconds:max
         expr: >-
           max by (job, group) (kvorum_group_backup_timestamp_seconds
           or (last_over_time(job_group:kvorum_group_backup_timestamp_seconds:max[1h])
           and on (job) up == 0))
-      # Unknown while a node runs a release before 0.3.0, which does not export its backups.
       - record: job:kvorum_group_backup_timestamp_seconds:min
-        expr: >-
-          min by (job) (job_group:kvorum_group_backup_timestamp_seconds:max)
-          unless on (job) last_over_time(kvorum_node_info{version=~"0[.][12][.].*"}[1h])
+        expr: min by (job) (job_group:kvorum_group_backup_timestamp_seconds:max)
 
   - name: kvorum.availability
     rules:

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from kvorum import TLS, AsyncClient
-from kvorum_proto.levels import USERS_LEVEL
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.types import CATALOG_GROUP
 from tests.kit.certificates import Authority
@@ -72,8 +71,6 @@ class GuardedCluster(Cluster):
     async def ready(self) -> None:
         """Create the users and roles, enable auth, and wait until every node enforces it."""
         async with self.certified("root") as kv:
-            while (await kv.membership()).level < USERS_LEVEL:
-                pass  # A cluster with `--initial-level 4` reaches that level through its log.
             await kv.add_role("everything")
             for name in (*CAPABILITIES, "nothing", "team"):
                 await kv.add_role(name)

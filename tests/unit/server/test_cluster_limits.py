@@ -143,19 +143,18 @@ def test_longer_idle_time_does_not_revive_an_expired_session(adopt):
 
 
 @pytest.mark.parametrize(
-    ("level", "limits", "reason"),
+    ("limits", "reason"),
     [
-        (6, {}, "requires feature level 7"),
-        (7, {"leases_max": 5}, "cannot lower leases_max from 100000 to 5"),
-        (7, {"leases": 5}, "'leases' is not a cluster limit"),
-        (7, {"watches_max": 5}, "options of each node"),
-        (7, {"transaction_ms_max": 1 << 63}, "use at most 1h"),
-        (7, {"scan_page_bytes_max": 4 * MIB}, "a snapshot message holds"),
-        (7, {"scan_page_bytes_max": 6 * MIB, "scan_page_keys_max": 50_000}, "a response holds"),
+        ({"leases_max": 5}, "cannot lower leases_max from 100000 to 5"),
+        ({"leases": 5}, "'leases' is not a cluster limit"),
+        ({"watches_max": 5}, "options of each node"),
+        ({"transaction_ms_max": 1 << 63}, "use at most 1h"),
+        ({"scan_page_bytes_max": 4 * MIB}, "a snapshot message holds"),
+        ({"scan_page_bytes_max": 6 * MIB, "scan_page_keys_max": 50_000}, "a response holds"),
     ],
 )
-def test_unsafe_change_is_rejected_whole(level, limits, reason):
-    catalog = catalog_of("abc", replicas=3, level=level)
+def test_unsafe_change_is_rejected_whole(limits, reason):
+    catalog = catalog_of("abc", replicas=3)
     command = raising(sessions_max=200_000, **limits)
     assert reason in catalog.machine.admit(command).message
     assert reason in catalog.do(command).error.message
@@ -163,7 +162,7 @@ def test_unsafe_change_is_rejected_whole(level, limits, reason):
 
 
 def test_concurrent_raises_are_validated_together():
-    catalog = catalog_of("abc", replicas=3, level=7)
+    catalog = catalog_of("abc", replicas=3)
     first, second = raising(session_bytes_max=10 * MIB), raising(scan_page_bytes_max=3 * MIB)
     assert catalog.machine.admit(first) is catalog.machine.admit(second) is None
     catalog.do(first)
