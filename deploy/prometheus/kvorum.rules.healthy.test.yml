@@ -22,7 +22,6 @@ tests:
       - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n2"}', values: "1x120"}
       - {series: 'kvorum_group_term{job="kvorum", instance="n1", group="1"}', values: "1x60 2 3 4x60"}
       - {series: 'process_start_time_seconds{job="kvorum", instance="n1"}', values: "0x120"}
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "90e9-1e6x120"}
       - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="log"}', values: "90e9-1e6x120"}
       - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="state"}', values: "900e9-1e6x120"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.01"}', values: "0+59700x120"}
@@ -114,13 +113,13 @@ tests:
     interval: 5m
     input_series:
       # A new node whose first minutes would fill the disk within hours.
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "20e9-1e9x2 18e9x150"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="state"}', values: "20e9-1e9x2 18e9x150"}
       # Compactions every half hour, every two hours and every five hours.
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5"}
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n3"}', values: "20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23"}
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n4"}', values: "30e9-0.2e9x59 30e9-0.2e9x59 30e9-0.2e9x59"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n2", directory="state"}', values: "10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n3", directory="state"}', values: "20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n4", directory="state"}', values: "30e9-0.2e9x59 30e9-0.2e9x59 30e9-0.2e9x59"}
       # An import uses a third of the free space within half an hour.
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n5"}', values: "90e9x80 85e9-5e9x5 60e9x70"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n5", directory="state"}', values: "90e9x80 85e9-5e9x5 60e9x70"}
     promql_expr_test:
       - {expr: *ever, eval_time: 12h, exp_samples: []}
 

@@ -160,8 +160,8 @@ tests:
   - name: a disk loses 2 GB per hour under a sawtooth, and is then enlarged
     interval: 5m
     input_series:
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "50e9-0.5e9x11 48e9-0.5e9x11 46e9-0.5e9x11 44e9-0.5e9x11 42e9-0.5e9x11 40e9-0.5e9x11 38e9-0.5e9x11 36e9-0.5e9x11 34e9-0.5e9x11 32e9-0.5e9x11 30e9-0.5e9x11 200e9x10"}
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "500e9-0.2e9x140"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="state"}', values: "50e9-0.5e9x11 48e9-0.5e9x11 46e9-0.5e9x11 44e9-0.5e9x11 42e9-0.5e9x11 40e9-0.5e9x11 38e9-0.5e9x11 36e9-0.5e9x11 34e9-0.5e9x11 32e9-0.5e9x11 30e9-0.5e9x11 200e9x10"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n2", directory="state"}', values: "500e9-0.2e9x140"}
     promql_expr_test:
       - expr: *for_three_hours
         eval_time: 10h54m
@@ -172,7 +172,7 @@ tests:
   - name: a disk fills within three hours and stays full
     interval: 1m
     input_series:
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "90e9-0.5e9x179 0.1e9x120"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="state"}', values: "90e9-0.5e9x179 0.1e9x120"}
     promql_expr_test:
       - expr: *for_three_hours
         eval_time: 4h40m
@@ -183,11 +183,9 @@ tests:
   - name: a large state disk fills, while the small log disk has less free space
     interval: 5m
     input_series:
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "5e9x140"}
       - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="log"}', values: "5e9x140"}
       - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n1", directory="state"}', values: "200e9-1e9x140"}
       # Both directories of n2 are on one disk, which must cause only one alert.
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "0.5e9x140"}
       - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n2", directory="log"}', values: "0.5e9x140"}
       - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n2", directory="state"}', values: "0.5e9x140"}
     promql_expr_test:
@@ -229,7 +227,7 @@ tests:
   - name: full and slow disks
     interval: 1m
     input_series:
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "0.1e9x214 50e9x20"}
+      - {series: 'kvorum_directory_free_bytes{job="kvorum", instance="n2", directory="state"}', values: "0.1e9x214 50e9x20"}
       - {series: 'kvorum_check{job="kvorum", instance="n2", check="disk"}', values: "1x4 0x209 1x20"}
       - {series: 'kvorum_check{job="kvorum", instance="n3", check="sync"}', values: "1x4 0x209 1x20"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.1"}', values: "0+90x214 19360+100x20"}

@@ -48,18 +48,16 @@ groups:
           max by (job, group, peer)
           (kvorum_replication_lag_entries and on (job, instance, peer) kvorum_peer_connected == 1)
       # The log and the state may be on separate disks, each with its own trend.
-      - record: job_instance_directory:kvorum_free_bytes:current
-        expr: kvorum_directory_free_bytes or ignoring (directory) kvorum_disk_free_bytes
       # Free space falls between compactions and then recovers. These two rules compare its peaks in
       # consecutive periods, which removes that sawtooth.
       - record: job_instance:kvorum_disk_free_bytes:loss2h
         expr: >-
-          max_over_time(job_instance_directory:kvorum_free_bytes:current[2h] offset 2h)
-          - max_over_time(job_instance_directory:kvorum_free_bytes:current[2h])
+          max_over_time(kvorum_directory_free_bytes[2h] offset 2h)
+          - max_over_time(kvorum_directory_free_bytes[2h])
       - record: job_instance:kvorum_disk_free_bytes:loss20m
         expr: >-
-          max_over_time(job_instance_directory:kvorum_free_bytes:current[20m] offset 20m)
-          - max_over_time(job_instance_directory:kvorum_free_bytes:current[20m])
+          max_over_time(kvorum_directory_free_bytes[20m] offset 20m)
+          - max_over_time(kvorum_directory_free_bytes[20m])
       # Keeps its last result while a node is down, because the others may not have the catalog's
       # latest record.
       - record: job_group:kvorum_group_backup_timestamp_seconds:max
@@ -222,10 +220,10 @@ groups:
         # does not count as a trend.
         expr: >-
           min without (directory) (
-          job_instance_directory:kvorum_free_bytes:current < 2 ^ 30
-          or min_over_time(job_instance_directory:kvorum_free_bytes:current[2h])
+          kvorum_directory_free_bytes < 2 ^ 30
+          or min_over_time(kvorum_directory_free_bytes[2h])
           - 12 * (min_over_time(job_instance:kvorum_disk_free_bytes:loss2h[4h]) > 0) < 2 ^ 28
-          or min_over_time(job_instance_directory:kvorum_free_bytes:current[20m])
+          or min_over_time(kvorum_directory_free_bytes[20m])
           - 6 * (min_over_time(job_instance:kvorum_disk_free_bytes:loss20m[40m]) > 0) < 2 ^ 28)
         for: 15m
         labels: {severity: warning}

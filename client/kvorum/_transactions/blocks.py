@@ -50,7 +50,7 @@ class Blocks:
             self.outermost = block
         elif self.outermost.is_manual and block.is_manual:
             raise InvalidRequest(
-                "the transaction was entered twice without a 'with' statement, so it cannot tell "
+                "the transaction was entered twice without a 'with' statement, so it is unclear "
                 "which exit should commit; enter it once, or use 'with'"
             )
         self._open.append(block)
