@@ -23,9 +23,6 @@ from kvorum._io import default_clients
 from kvorum._io.caller import Caller
 from kvorum._io.channel import Transport
 from kvorum._io.connector import (
-    CA_VARIABLE,
-    CERTIFICATE_VARIABLE,
-    KEY_VARIABLE,
     Encryption,
     Security,
     tls_of,
@@ -33,9 +30,6 @@ from kvorum._io.connector import (
 from kvorum._io.environment import Environment
 from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import (
-    PASSWORD_FILE_VARIABLE,
-    TOKEN_VARIABLE,
-    USER_VARIABLE,
     Login,
     login_of,
 )
@@ -57,15 +51,6 @@ from kvorum_proto.text.stray_characters import check_stray_characters
 T = TypeVar("T")
 
 NAMESPACE_VARIABLE = "KVORUM_NAMESPACE"
-SECURITY_VARIABLES = (
-    CA_VARIABLE,
-    CERTIFICATE_VARIABLE,
-    KEY_VARIABLE,
-    USER_VARIABLE,
-    PASSWORD_FILE_VARIABLE,
-    TOKEN_VARIABLE,
-)
-"""The variables to check for stray characters. A password may have any character."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,8 +188,6 @@ class AsyncClient(
             target = _ClusterAddress(default_clients.redirects[-1])
             login = None
         else:
-            for name in SECURITY_VARIABLES:
-                _check_setting(name, self._variables.get(name, ""), "as an argument")
             parsed = endpoints_of(endpoints, self._variables)
             target = _ClusterAddress(parsed, cluster_id or b"", tls_of(tls, self._variables))
             login = login_of(user, password, token, self._variables, password_file)
@@ -332,15 +315,11 @@ class AsyncClient(
         if namespace is None or namespace is False:
             return Caller
         if isinstance(namespace, str):
-            _check_setting(f"the namespace {namespace!r}", namespace, "to the library as bytes")
+            try:
+                check_stray_characters(f"the namespace {namespace!r}", namespace)
+            except ValueError as error:
+                raise InvalidRequest(f"{error}, or pass it to the library as bytes") from None
         return partial(NamespacedCaller, namespace)
-
-
-def _check_setting(subject: str, value: str, alternative: str) -> None:
-    try:
-        check_stray_characters(subject, value)
-    except ValueError as error:
-        raise InvalidRequest(f"{error}, or pass the value {alternative}") from None
 
 
 def _parse_cluster_id(text: str) -> bytes:

@@ -166,10 +166,6 @@ def _from_environment(
     given: dict[str, _RawValue] = {}
     for variable, value in environment.items():
         if variable in names:
-            try:
-                check_stray_characters(variable, value)
-            except ValueError as error:
-                raise ConfigError(f"{error}, or pass {flag_of(names[variable])}") from None
             given[names[variable]] = _RawValue(variable, value)
         elif (
             variable.startswith(PREFIX)
@@ -252,6 +248,13 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
         given = _RawValue(given.origin, ",".join(given.value))
     if not isinstance(given.value, str):
         raise given.invalid(f"the option {name} must be a quoted string")
+    # Other options have a syntax that rejects or ignores stray characters.
+    is_free_text = not (option.check or option.choices or option.is_list)
+    if is_free_text and given.origin == variable_of(name):
+        try:
+            check_stray_characters(given.origin, given.value)
+        except ValueError as error:
+            raise ConfigError(f"{error}, or pass {flag_of(name)}") from None
     if isinstance(option.default, Path):
         if not given.value:
             raise given.invalid(f"the option {name} must be a path and cannot be empty")

@@ -145,7 +145,8 @@ class SelectedChanges:
             self._reached_groups.add(group)
         elif group in self._reached_groups:
             is_late = True  # even with an earlier time, from a new leader whose clock is behind
-        self._note_log_time(group, change, is_late=is_late)
+        if change.log_time:  # an archive of release 0.5 has none
+            self._note_log_time(group, change, is_late=is_late)
         if not is_late:
             return
         self._late_groups.add(group)

@@ -41,9 +41,9 @@ from kvorum._core.route import Route, requeue
 from kvorum._core.routing import CATALOG_GROUP, RoutingTable
 from kvorum._core.session import ClientSession
 from kvorum._errors import (
-    InvalidRequest,
     KvorumError,
     Unauthenticated,
+    Unavailable,
     WrongCluster,
     code_name,
     from_wire,
@@ -198,14 +198,15 @@ class Dispatcher:
 
     def submit(self, call: Request) -> None:
         """Queue `call`, or fail it if it is too large. Raise `Busy` if too many calls are pending,
-        `WrongCluster` if every endpoint belongs to another cluster, or `InvalidRequest` if the
+        `WrongCluster` if every endpoint belongs to another cluster, or `Unavailable` if the
         cluster is too old.
         """
         if self._wrong_cluster:
             raise WrongCluster(self._wrong_cluster)
         level = self.directory.level
         if level < OLDEST_LEVEL and self.table is not None and not _works_at_any_level(call):
-            raise InvalidRequest(level_rejection("this client", OLDEST_LEVEL, level or None))
+            # This can be temporary: without a quorum, a node reports the level of its checkpoint.
+            raise Unavailable(level_rejection("this client", OLDEST_LEVEL, level or None))
         self.pending.check_capacity()
         # A node closes the stream on an oversized frame, which would delay all other calls.
         if (size := call.size()) > self.request_bytes_max:

@@ -38,8 +38,8 @@ def decode_text(data: bytes) -> str:
 
 def expand_home(path: str | Path) -> Path:
     """Expand a leading ``~``. The paths ``./~`` and ``./-`` name files in the working directory."""
-    if path == "./-":
-        return Path(path).absolute()  # `Path` shortens it to "-", which selects a stream
+    if str(path).startswith(("./-", "./~")):
+        return Path(path).absolute()  # `Path` would drop the "./"
     return Path(os.path.expanduser(path))
 
 
@@ -49,7 +49,7 @@ def data_directory(text: str) -> Path:
     Early releases created such directories, and a node must not start empty beside one.
     """
     literal, expanded = Path(text), expand_home(text)
-    if literal != expanded and os.path.lexists(literal):
+    if literal.absolute() != expanded.absolute() and os.path.lexists(literal):
         raise ValueError(
             f"{text} means {expanded}, but {literal.absolute()} exists; move that directory to "
             f"{expanded}, or give its absolute path"

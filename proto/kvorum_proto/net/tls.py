@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from kvorum_proto.net.certificate_names import NODE_SUFFIX
+from kvorum_proto.text.quoting import printable
 
 RELOAD_CHECK_SECONDS = 1.0
 """The minimum interval between checks for changed files."""
@@ -233,7 +234,7 @@ def _state(files: TlsFiles) -> list[tuple[int, int, int]]:
         try:
             found = os.stat(path)
         except OSError as error:
-            raise TlsError(f"cannot read {path}: {error.strerror}") from None
+            raise TlsError(f"cannot read {printable(path)}: {error.strerror}") from None
         state.append((found.st_ino, found.st_mtime_ns, found.st_size))
     return state
 
@@ -244,7 +245,7 @@ def _read(path: str) -> bytes:
             # Python's `ssl` skips a byte order mark, but gRPC does not.
             return file.read().replace(codecs.BOM_UTF8, b"")
     except OSError as error:
-        raise TlsError(f"cannot read {path}: {error.strerror}") from None
+        raise TlsError(f"cannot read {printable(path)}: {error.strerror}") from None
 
 
 def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:

@@ -7,15 +7,12 @@ QUOTES = ('"', "'")
 
 
 def check_stray_characters(subject: str, value: str) -> None:
-    """Raise ValueError if `value` is quoted, or begins or ends with an invisible character.
-
-    The error omits `value`, which may be secret.
-    """
+    """Raise ValueError if `value` is quoted, or begins or ends with an invisible character."""
     for character in value[-1:] + value[:1]:
         if character.isspace() or not character.isprintable():
             raise ValueError(
-                f"{subject} begins or ends with the character {character!r}, as from a file with "
-                "CRLF line endings; remove the character"
+                f"{subject} begins or ends with the character {character!r}, which would be part "
+                "of the name; remove the character"
             )
     if len(value) > 1 and value[0] == value[-1] and value[0] in QUOTES:
         raise ValueError(

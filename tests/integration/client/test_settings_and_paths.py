@@ -45,15 +45,12 @@ def test_namespace_variable_requires_the_argument(node, monkeypatch):
         assert kv.get("team/key").text == "inside"
 
 
-@pytest.mark.parametrize(("value", "problem"), [('"secret"', "quotes"), ("secret\r", "CRLF")])
-def test_variable_with_stray_characters_is_rejected(node, monkeypatch, value, problem):
-    monkeypatch.setenv("KVORUM_TOKEN", value)
-    with pytest.raises(InvalidRequest, match=f"KVORUM_TOKEN .*{problem}") as raised:
-        AsyncClient(node.endpoints)
-    assert "secret" not in str(raised.value)
+@pytest.mark.parametrize(("value", "problem"), [('"data"', "quotes"), ("data\r", "character")])
+def test_variable_with_stray_characters_is_rejected_only_if_they_take_effect(value, problem):
     with pytest.raises(ConfigError, match=f"KVORUM_DATA .*{problem}.* or pass --data"):
         load([], {"KVORUM_DATA": value})
-    assert str(load(["--data", value], {}).data) == value
+    assert str(load(["--data", value], {"KVORUM_DATA": value}).data) == value
+    assert load([], {"KVORUM_INITIAL_CLUSTER": "n1=127.0.0.1:7400\n"}).name == "n1"
 
 
 @pytest.mark.parametrize("name", ["TLS_CA", "PASSWORD_FILE", "BALANCING", "TRANSPORT"])

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from kvorum import AsyncClient, InvalidRequest
+from kvorum import AsyncClient, Unavailable
 from kvorum_proto.levels import OLDEST_LEVEL
 from tests.integration.support.released import RELEASES, installed, raise_level
 from tests.kit.cluster import (
@@ -28,9 +28,9 @@ async def test_cluster_below_the_oldest_level_serves_only_what_an_upgrade_needs(
         await cluster.ready()
         async with AsyncClient(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
             remedy = f"upgrade all nodes, then run 'kvorum cluster level {OLDEST_LEVEL}'"
-            with pytest.raises(InvalidRequest, match=remedy):
+            with pytest.raises(Unavailable, match=remedy):
                 await kv.put("key", "value")
-            with pytest.raises(InvalidRequest, match=remedy):
+            with pytest.raises(Unavailable, match=remedy):
                 await kv.history(prefix="k")
             assert await kv.get("key") is None
             assert len((await kv.cluster_status()).nodes) == 1
@@ -41,7 +41,7 @@ async def test_cluster_below_the_oldest_level_serves_only_what_an_upgrade_needs(
             async def can_write():
                 try:
                     return await kv.put("key", "value")
-                except InvalidRequest:
+                except Unavailable:
                     return False
 
             await eventually(can_write, "the running client has learned the new level")

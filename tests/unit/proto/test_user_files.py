@@ -84,7 +84,7 @@ def test_leading_tilde_expands_to_home(home: Path) -> None:
     assert expand_home("~/kv") == home / "kv"
     assert expand_home("~") == home
     for other in ("~kv", "./~/kv", "/kv/~", "kv~"):
-        assert expand_home(other) == Path(other)
+        assert expand_home(expand_home(other)).absolute() == Path(other).absolute()
 
 
 def test_data_below_a_directory_named_tilde_is_not_ignored(home: Path, capsys) -> None:
@@ -96,7 +96,7 @@ def test_data_below_a_directory_named_tilde_is_not_ignored(home: Path, capsys) -
     assert run(["up", "--data=~/kv"]) == 2
     assert remedy in capsys.readouterr().err
     assert not home.exists()
-    assert load(["--data=./~/kv"], {}).data == Path("~/kv")
+    assert load(["--data=./~/kv"], {}).data == Path.cwd() / "~/kv"
     assert load(["--data=~/other"], {}).data == home / "other"
 
 
@@ -105,7 +105,7 @@ def test_server_and_cli_expand_tilde(home: Path, capsys: pytest.CaptureFixture[s
     (home / "node.toml").write_text("data = '~/kv'\n")
     assert load(["--config=~/node.toml"], {}).data == home / "kv"
     assert load([], {"KVORUM_DATA": "~/kv"}).data == home / "kv"
-    assert load(["--data=./~/kv"], {}).data == Path("./~/kv")
+    assert load(["--data=./~/kv"], {}).data == Path.cwd() / "~/kv"
     command = click.Command("x", params=[click.Option(["--data"], type=UserPath(path_type=Path))])
     assert command.make_context("x", ["--data=~/kv"]).params == {"data": home / "kv"}
     (home / "change.txn").write_text("put a 1\n")

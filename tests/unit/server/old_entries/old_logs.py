@@ -35,6 +35,7 @@ class Partition:
         self.index = self.stamp = 0
         self.digests: list[str] = []
         self._results_digest = 0
+        self._has_old_entries = False
 
     def run(self, entry: Entry) -> list[bytes]:
         results = self.machine.apply(entry)
@@ -50,8 +51,11 @@ class Partition:
         kind = EntryKind.COMMANDS if commands else EntryKind.NO_OP
         encoded = time + payload.SerializeToString() if commands else b""
         results = self.run(Entry(self.index, 1, kind, self.stamp, level, encoded))
+        self._has_old_entries |= bool(commands) and level < 8
         for result in results:
-            self._results_digest = zlib.crc32(_without_text(result), self._results_digest)
+            # While release 0.8 is a member, replicas compare the text of errors at its level.
+            compared = _without_text(result) if self._has_old_entries else result
+            self._results_digest = zlib.crc32(compared, self._results_digest)
         return [Result.FromString(result) for result in results]
 
     def find(self, key: bytes) -> Item:
@@ -176,10 +180,23 @@ def large_delete(
     return partition
 
 
+def long_page(level: int, new: NewPartition) -> Partition:
+    """Scan more keys in a txn than level 8 returns."""
+    partition = new(Config(scan_page_keys_max=20_000))
+    for first in range(0, 11_000, 1000):
+        puts = [{"put": {"key": b"k%05d" % number}} for number in range(first, first + 1000)]
+        partition.apply(level, puts)
+    partition.apply(level, [{"txn": {"success": [{"range": EVERYTHING}]}}])
+    partition.take_digest()
+    return partition
+
+
 def _logs() -> Iterator[tuple[str, Callable[[NewPartition], Partition]]]:
     for seed in range(SEEDS):
         yield f"seed {seed}", partial(random_log, seed)
     # The limits in bytes and the longest step are constants, which the random logs do not reach.
+    for level in (7, 8):
+        yield f"long page at level {level}", partial(long_page, level)
     raised = Config(range_keys_max=2000)
     for name, delete in DELETES.items():
         for levels in [(4, 4), (5, 5), (5, 6), (5, 7)]:
@@ -188,6 +205,12 @@ def _logs() -> Iterator[tuple[str, Callable[[NewPartition], Partition]]]:
         for levels in [(7, 7), (8, 7)]:
             log = partial(large_delete, raised, 1500, 1, levels, delete)
             yield f"{name} of many keys at levels {levels}", log
+    # A sweep has several steps, and the second lease has exactly `range_keys_max` keys.
+    for name, delete in DELETES.items():
+        yield f"{name} in long steps", partial(large_delete, raised, 5000, 1, (7, 7), delete)
+        exact = Config(range_keys_max=14)
+        log = partial(large_delete, exact, 17, 3 * MIB // 2, (5, 6), delete)
+        yield f"{name} of exactly range_keys_max large values", log
 
 
 LOGS = dict(_logs())
