@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, DiskFull, Unavailable, UnknownOutcome
-from kvorum_server.config import Config
+from kvorum_server.config import OPTIONS, Config, Group
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.options import flag_of
 from kvorum_server.placement.bootstrap import initial_configurations, make_bootstrap
@@ -138,9 +138,10 @@ def test_failed_bootstrap_prints_one_line(tmp_path: Path) -> None:
     assert "partitions is 4294967296" in error_line(ended.stderr)
 
 
-def test_help_lists_every_option() -> None:
+def test_help_omits_only_the_advanced_options() -> None:
     shown = run_program(SERVER, "--help").stdout
-    assert [name for name in Config.__slots__ if flag_of(name) not in shown] == []
+    omitted = [name for name in OPTIONS if flag_of(name) not in shown]
+    assert omitted == [name for name, one in OPTIONS.items() if one.group is Group.ADVANCED]
 
 
 def test_port_in_use_is_reported(tmp_path: Path) -> None:

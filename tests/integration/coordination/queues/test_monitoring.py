@@ -109,7 +109,7 @@ async def test_listings_and_metrics_have_only_the_queues_that_the_user_may_read(
             await root.queue(name).put("job")
         async with cluster.client_of("team") as team, cluster.client_of("nothing") as nothing:
             assert [queue.name for queue in await team.queues()] == [b"team/mail"]
-            with pytest.raises(PermissionDenied, match="by its name"):
+            with pytest.raises(PermissionDenied, match="none of your roles"):
                 await nothing.queues()
         metrics = await scrape_as("status")
         assert (names_in(metrics), metrics["queues_omitted", "permission"]) == (set(), 3)

@@ -205,10 +205,10 @@ def _logs() -> Iterator[tuple[str, Callable[[NewPartition], Partition]]]:
         for levels in [(7, 7), (8, 7)]:
             log = partial(large_delete, raised, 1500, 1, levels, delete)
             yield f"{name} of many keys at levels {levels}", log
-    # A sweep has several steps, and the second lease has exactly `range_keys_max` keys.
+    # A sweep has several steps, and the leases have exactly `range_keys_max` keys.
     for name, delete in DELETES.items():
         yield f"{name} in long steps", partial(large_delete, raised, 5000, 1, (7, 7), delete)
-        exact = Config(range_keys_max=14)
+        exact = Config(range_keys_max=17)
         log = partial(large_delete, exact, 17, 3 * MIB // 2, (5, 6), delete)
         yield f"{name} of exactly range_keys_max large values", log
 
