@@ -52,7 +52,7 @@ async def work(kv, stage, protocol, disturb=undisturbed, *, is_fenced=True, ttl=
         if is_fenced:
             t.finish(job)
 
-    async with kv.queue(stage, ttl=ttl).take(timeout=ttl) as job:
+    async with kv.queue(stage, ttl=ttl, retry_delay=0).take(timeout=ttl) as job:
         await disturb(job._taken.contender.kept_lease.lease)
         await kv.run_transaction(process, protocol=protocol)
 

@@ -78,6 +78,11 @@ class Working:
                 raise KvorumError("the work failed")
             self._worked_on.add(job.value)
             return job.value
+        except asyncio.CancelledError:
+            # A consumer that is stopped, unlike one that is killed, may undo its delivery's count.
+            if process.alive and self._tokens[job.id] == job.token:
+                self._deliveries[job.id] -= 1
+            raise
         finally:
             inside.remove(visitor)
 
