@@ -19,6 +19,7 @@ from kvorum._blocking.iterators import BlockingIterator, iterating
 from kvorum._blocking.wrappers import (
     Blocking,
     BlockingEvent,
+    Entry,
     acquiring,
     asynchronous,
     attribute,
@@ -34,6 +35,7 @@ __all__ = [
     "BlockingContext",
     "BlockingEvent",
     "BlockingIterator",
+    "Entry",
     "Reopening",
     "acquiring",
     "asynchronous",

@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from kvorum._blocking.wrappers import Blocking, releasing
+from kvorum._blocking.wrappers import Blocking, Entry, releasing
 from kvorum._errors import ClientClosed
 from kvorum._io.loop_thread import LoopThread
 from kvorum._io.process import INHERITED, current_process
@@ -24,7 +24,7 @@ class _Block:
     It ensures that `__aexit__` runs exactly once, even if a signal interrupts the statement.
     """
 
-    __slots__ = ("aexit", "dropped", "has_entered", "has_left", "process", "twin_id")
+    __slots__ = ("aexit", "dropped", "entered", "has_entered", "has_left", "process", "twin_id")
 
     def __init__(self, twin: object) -> None:
         self.twin_id = id(twin)
@@ -36,6 +36,8 @@ class _Block:
         """Keeps alive the weak reference whose callback exits the block (see `_Exit`)."""
         self.aexit: Callable[..., Awaitable[bool | None]] | None = None
         """The async object's `__aexit__`, as it was looked up before the entry."""
+        self.entered: Any = None
+        """The result of `__aenter__`."""
 
     def is_entering(self, twin: object) -> bool:
         """Return whether this block's statement is about to enter `twin`."""
@@ -62,7 +64,7 @@ async def _leave(
     if block.process not in (None, current_process()):
         raise ClientClosed(INHERITED)
     aexit = block.aexit or original.__aexit__
-    block.aexit = None  # `_entering` must not keep the async object alive
+    block.aexit = block.entered = None  # `_entering` must not keep the async object alive
     return await aexit(*error)
 
 
@@ -72,8 +74,12 @@ async def _leave_without_with(
     return await original.__aexit__(*error)
 
 
-_exit = releasing(_leave)
-_exit_without_with = releasing(_leave_without_with)
+def _prepare_exit(twin: "BlockingContext[Any]", block: _Block, *error: Any) -> None:
+    twin._exiting(block.entered)
+
+
+_exit = releasing(_leave, _prepare_exit)
+_exit_without_with = releasing(_leave_without_with, lambda twin, *error: twin._exiting(None))
 
 
 class _Exit:
@@ -113,6 +119,9 @@ class BlockingContext(Blocking[C_co]):
         """Return the twin of `entered`, which is the result of `__aenter__`."""
         return self
 
+    def _exiting(self, entered: Any) -> None:
+        """Prepare an exit in the calling thread. `entered` is None without a `with` statement."""
+
     def __enter__(self) -> Self:
         block = getattr(_entering, "block", None)
         if block is None or not block.is_entering(self):
@@ -130,10 +139,11 @@ class BlockingContext(Blocking[C_co]):
             is_bound = is_statement and not isinstance(self, Reopening)
             aexit = original.__aexit__ if is_bound else None
             entered = await original.__aenter__()
-            block.aexit = aexit
+            block.aexit, block.entered = aexit, entered
             return self._target(entered, local._thread)
 
-        call = local._acquisition(local._bind(enter, (), {}), is_statement=is_statement)
+        entry = Entry.STATEMENT if is_statement else Entry.MANUAL
+        call = local._acquisition(local._bind(enter, (), {}), entry)
         result = local._thread.run(call, leave)
         block.has_entered = True  # no calls after this point: a signal could interrupt them
         return result

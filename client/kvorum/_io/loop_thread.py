@@ -9,7 +9,6 @@ The requests to start or abandon a `LoopCall` must be idempotent, and this modul
 
 import asyncio
 import contextvars
-import gc
 import inspect
 import sys
 import warnings
@@ -17,7 +16,6 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
-from types import FrameType
 from typing import Any, Generic, TypeVar
 
 from kvorum._errors import ClientClosed
@@ -49,7 +47,6 @@ class LoopCall(Generic[T]):
     ) -> None:
         self.loop = loop
         self.owner = thread_or_greenlet()
-        self.thread_id = thread_id()
         self.greenlet = current_greenlet()
         self.is_over = False
         """Whether `work` has ended, or could not be started."""
@@ -197,24 +194,6 @@ def calling_thread() -> object:
     return thread_or_greenlet() if call is None else call.owner
 
 
-def waiting_frame() -> FrameType | None:
-    """Return the frame that waits for the current coroutine in a `Client` call, if there is one."""
-    call = _current_call.get(None)
-    if call is None:
-        return None
-    # Python 3.11 can deadlock if a garbage collection starts in `_current_frames` (gh-106883).
-    was_enabled = gc.isenabled()
-    try:
-        if was_enabled:  # otherwise, this could undo the `enable` of a concurrent call
-            gc.disable()
-        running = sys._current_frames().get(call.thread_id)
-    finally:
-        if was_enabled:
-            gc.enable()
-    # `gr_frame` is the frame of a suspended greenlet. It is None while the greenlet runs.
-    return getattr(call.greenlet, "gr_frame", None) or running
-
-
 def current_owner() -> object:
     """Return the thread, greenlet or task that called the SDK, and owns any acquired locks."""
     call = _current_call.get(None)
@@ -311,7 +290,7 @@ class LoopThread:
 
     def run_here(self, function: Callable[[], T]) -> T:
         """Run `function` in the current thread, without starting the loop."""
-        self._check_open()
+        self.check_open()
         context = contextvars.copy_context()
         # This call never starts. It only makes `is_for_thread` and `current_owner` work.
         context.run(_current_call.set, LoopCall(self._runner, None))
@@ -387,9 +366,9 @@ class LoopThread:
             raise RuntimeError(
                 "a blocking method cannot be called from the client's event loop: it would deadlock"
             )
-        self._check_open()
+        self.check_open()
 
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
         if self.is_closed:
             raise ClientClosed("the client is closed; create a new one")
         if self.process != current_process():

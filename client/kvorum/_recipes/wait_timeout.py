@@ -21,9 +21,17 @@ class WaitTimer:
     """A context manager that cancels its block `timeout` seconds after `begin`, and raises `error`.
 
     `message` is the reason in the error's text, such as "the barrier 'start' stayed closed".
+    `remedy` replaces the advice to wait longer.
     """
 
-    def __init__(self, timeout: Duration | None, error: type[KvorumError], message: str) -> None:
+    def __init__(
+        self,
+        timeout: Duration | None,
+        error: type[KvorumError],
+        message: str,
+        remedy: str | None = None,
+    ) -> None:
+        self._remedy = remedy
         self.seconds = None if timeout is None else as_timeout(timeout)
         self._error = error
         self._message = message
@@ -48,7 +56,7 @@ class WaitTimer:
         try:
             await self._limit.__aexit__(kind, error, traceback)
         except TimeoutError:
-            raise timed_out(self._error, self._message, self.seconds) from None
+            raise timed_out(self._error, self._message, self.seconds, self._remedy) from None
 
     def begin(self) -> None:
         if self._limit is None or self.seconds is None or self._limit.expired():
@@ -75,10 +83,11 @@ def _cancellations() -> int:
     return task.cancelling() if task else 0
 
 
-def timed_out(error: type[KvorumError], message: str, seconds: float) -> KvorumError:
-    failure = error(
-        f"the wait timed out: {message} for {seconds:g} s; try again, or use a longer timeout"
-    )
+def timed_out(
+    error: type[KvorumError], message: str, seconds: float, remedy: str | None = None
+) -> KvorumError:
+    remedy = remedy or "try again, or use a longer timeout"
+    failure = error(f"the wait timed out: {message} for {seconds:g} s; {remedy}")
     if isinstance(failure, Locked):
         failure._is_from_wait = True
     return failure

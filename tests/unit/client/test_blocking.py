@@ -4,10 +4,8 @@
 """
 
 import asyncio
-import gc
 import inspect
 import signal
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -28,7 +26,7 @@ from kvorum._blocking import (
     iterating,
     plain,
 )
-from kvorum._io.loop_thread import current_owner, waiting_frame
+from kvorum._io.loop_thread import current_owner
 from tests.kit.cluster import UNREACHABLE
 
 SPECIAL = {
@@ -343,19 +341,3 @@ def test_close_fails_pending_calls_of_all_threads(client: Client, door: Blocking
     client.close()
     with pytest.raises(ClientClosed):
         door.wait()
-
-
-def test_overlapping_reads_of_the_stack_leave_garbage_collection_enabled() -> None:
-    def finish_other_read(frame: object, event: str, function: object) -> None:
-        if event == "c_return" and function is gc.isenabled:
-            gc.enable()
-
-    with Client(UNREACHABLE) as kv:
-        gc.disable()  # as another thread does in `waiting_frame`
-        sys.setprofile(finish_other_read)
-        try:
-            kv._thread.run_here(waiting_frame)
-            assert gc.isenabled()
-        finally:
-            sys.setprofile(None)
-            gc.enable()

@@ -1,97 +1,76 @@
-"""Identify the thread or task that calls a lock, and record its acquisitions in its context."""
+"""Identify the thread or task that acquires a lock, and record it in its context."""
 
 import asyncio
-import itertools
-import threading
-from collections.abc import Mapping
 from contextvars import ContextVar
-from types import MappingProxyType
-from typing import TypeVar
+from types import FrameType
 from weakref import ref
 
-from kvorum._io.loop_thread import calling_thread, is_for_thread
+from kvorum._io.loop_thread import calling_thread
+from kvorum._kv.enclosing import Block
 
-T = TypeVar("T")
-
-_recorded: ContextVar[Mapping["ref[Owner]", int]] = ContextVar(
-    "kvorum owners", default=MappingProxyType({})
-)
-"""The owners of the acquisitions in this context, each with a number that orders them. Copies of
-the context share the mapping, which is therefore never modified.
-"""
-_record_numbers = itertools.count()
+_recorded: ContextVar[frozenset["ref[Owner]"]] = ContextVar("kvorum owners", default=frozenset())
+"""The owners of the acquisitions that have started in this context, or before it was copied."""
 
 
 class Owner:
-    """The thread or task from which the application made one call.
+    """The thread, and the task if there is one, from which the application makes one call.
 
-    `task` is None for the blocking client, whose owner is a thread even if that runs tasks.
+    Attributes:
+        block: The default fence, if the call enters an exclusive lock.
+        blocks_loop: Whether the application has called the blocking client in a task.
+        can_move: Whether the call is a `with` statement that can continue in another thread, while
+            this thread runs unrelated code.
+        helper_frame: For a statement in a `contextmanager` helper, the frame that has entered it.
+        in_async_generator: Whether the call is a `with` statement that the event loop ends if its
+            generator is abandoned.
     """
 
-    __slots__ = ("__weakref__", "_task", "_thread", "blocks_loop", "is_retired")
+    __slots__ = (
+        "__weakref__",
+        "_task",
+        "block",
+        "blocks_loop",
+        "can_move",
+        "helper_frame",
+        "in_async_generator",
+        "thread",
+    )
 
-    def __init__(self, task: asyncio.Task[object] | None = None) -> None:
-        self._thread = ref(calling_thread())
+    def __init__(self, *, is_blocking: bool = False) -> None:
+        task = current_task()
+        self.thread = ref(calling_thread())
         self._task = None if task is None else ref(task)
-        self.blocks_loop = False
-        """Whether the application called the blocking client in a task."""
-        self.is_retired = False
+        self.block: Block | None = None
+        self.blocks_loop = is_blocking and task is not None
+        self.can_move = False
+        self.helper_frame: FrameType | None = None
+        self.in_async_generator = False
 
-    @staticmethod
-    def of_caller() -> "Owner":
-        """Identify the thread or task on whose behalf the SDK is running."""
-        return Owner(None if is_for_thread() else current_task())
+    def record(self, *, fences: bool) -> None:
+        """Record an acquisition in the current context, before it starts."""
+        recorded = _recorded.get()
+        # A task may hold thousands of locks, so drop old owners only at a power of two.
+        if len(recorded).bit_count() == 1:
+            recorded = frozenset([owner for owner in recorded if owner() is not None])
+        _recorded.set(recorded | {ref(self)})
+        if fences:
+            self.block = Block()
 
     @property
-    def is_task(self) -> bool:
-        return self._task is not None
+    def is_recorded(self) -> bool:
+        return ref(self) in _recorded.get()
 
     def is_same(self, caller: "Owner") -> bool:
-        if self._task is None:
-            return self._thread is caller._thread
-        return self._task is caller._task
+        """Return whether `caller`, which runs in the current context, continues this owner."""
+        # A child task inherits the context, and a pool's thread serves other contexts.
+        is_same_task = self._task is None or self._task is caller._task
+        return is_same_task and self.thread is caller.thread and self.is_recorded
 
-    def running_task(self) -> asyncio.Task[object] | None:
-        """Return this owner's task, or None if it has ended or the owner is a thread."""
-        task = None if self._task is None else self._task()
-        return None if task is None or task.done() else task
-
-    def has_ended(self) -> bool:
-        if self._task is not None:
-            return self.running_task() is None
-        thread = self._thread()
-        if isinstance(thread, threading.Thread):
-            return thread not in threading.enumerate()  # `is_alive` can raise for a foreign thread
-        return not thread  # a finished greenlet is false
-
-    def record(self) -> None:
-        """Record an acquisition of this owner in the current context."""
-        recorded = dict(_recorded.get())
-        # A task may hold thousands of locks, so drop retired owners only when the number of
-        # entries is a power of two.
-        if len(recorded).bit_count() == 1:
-            for reference in list(recorded):
-                owner = reference()
-                if owner is None or owner.is_retired:
-                    del recorded[reference]
-        recorded[ref(self)] = next(_record_numbers)
-        _recorded.set(recorded)
-
-    def retire(self) -> None:
-        """Let contexts forget this owner, because its acquisition has failed or was released."""
-        self.is_retired = True
-
-
-def recorded_in_context(by_owner: Mapping["ref[Owner]", T]) -> list[T]:
-    """Return the values whose owners the current context has recorded, oldest first.
-
-    Another thread may change `by_owner` meanwhile.
-    """
-    recorded = _recorded.get()
-    # Either can be large: one task can hold many locks, and many tasks can hold one read lock.
-    smaller = list(recorded if len(recorded) < len(by_owner) else by_owner)
-    owners = sorted(recorded.keys() & smaller, key=lambda owner: recorded[owner])
-    return [value for owner in owners if (value := by_owner.get(owner)) is not None]
+    def end(self, *, is_lost: bool) -> None:
+        self.helper_frame = None
+        if self.block is not None:
+            self.block.leave_context()
+            self.block.end(is_lost=is_lost)
 
 
 def current_task() -> asyncio.Task[object] | None:

@@ -24,8 +24,8 @@ class ReadWriteLock:
     Created by `AsyncClient.read_write_lock`; do not construct it directly. Tasks can share it,
     because `read` and `write` return a new `Lock` each time.
 
-    Do not request a second lock while holding one. The task deadlocks if either lock is a write
-    lock. With two read locks, it deadlocks if a writer has started to wait in the meantime.
+    Do not request a second lock while holding one. That cannot succeed if either lock is a write
+    lock. With two read locks, the task deadlocks if a writer has started to wait in the meantime.
 
     Example::
 
@@ -64,7 +64,7 @@ class ReadWriteLock:
         queue = WaitQueue(
             self._client, self._readers, [self._writers], admitted_max=ADMITTED_SHARED_MAX
         )
-        return self._options(queue, f"the read lock {self._name!r}")
+        return self._options(queue, f"the read lock {self._name!r}", is_exclusive=False)
 
     def write(self) -> Lock:
         """Create a lock that excludes all readers and other writers.
@@ -74,8 +74,8 @@ class ReadWriteLock:
 
         Example::
 
-            async with kv.read_write_lock("prices").write() as lock:
-                await kv.put("price/tea", "3", holding=lock)
+            async with kv.read_write_lock("prices").write():
+                await kv.put("price/tea", "3")
         """
         queue = WaitQueue(self._client, self._writers, [self._writers, self._readers])
         return self._options(queue, f"the write lock {self._name!r}")

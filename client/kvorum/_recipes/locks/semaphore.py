@@ -63,7 +63,7 @@ class Semaphore:
             async with downloads.permit():
                 assert not await downloads.permit().try_acquire()
         """
-        return self._options(self._queue, f"a permit of {self._name!r}")
+        return self._options(self._queue, f"a permit of {self._name!r}", is_exclusive=False)
 
 
 class BlockingSemaphore(Blocking[Semaphore]):

@@ -1,0 +1,142 @@
+"""Wait for a lock, and report the waits that the caller's own process prolongs."""
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kvorum._errors import InvalidRequest, Locked
+from kvorum._io.loop_thread import current_owner
+from kvorum._io.user_warning import warn_application
+from kvorum._recipes.contender import PAUSE_SECONDS, Contender
+from kvorum._recipes.locks import ownership
+from kvorum._recipes.locks.hold import Hold
+from kvorum._recipes.locks.owner import Owner
+from kvorum._recipes.wait_timeout import Begin, WaitTimer
+from kvorum._types import Duration
+
+if TYPE_CHECKING:
+    from kvorum._recipes.locks.lock import Lock
+
+REPORT_SECONDS = 10.0
+"""A holder in the same client causes a warning once it has delayed a caller for this long."""
+
+
+class Acquisition:
+    """One call that acquires `lock`, other than a re-entry."""
+
+    __slots__ = ("_caller", "_client", "_is_block", "_lock")
+
+    def __init__(self, lock: "Lock", caller: Owner, *, is_block: bool) -> None:
+        self._lock = lock
+        self._client = lock._client
+        self._caller = caller
+        self._is_block = is_block
+
+    async def attempt(self) -> Contender | None:
+        """Return the holder's contender, or None if the caller would have to wait."""
+        if self._is_obstructed():
+            return None
+        contender = await self._join(begin=None)
+        return contender if contender is not None and await self._keep(contender) else None
+
+    async def wait(self, timeout: Duration | None) -> Contender:
+        lock = self._lock
+        waiting = lock._queue.prefix, current_owner()
+        if waiting in self._client.waiting:
+            raise InvalidRequest(
+                f"this thread is already waiting for {lock._name}; it cannot acquire it twice "
+                "concurrently"
+            )
+        holds = lock._competing_holds()
+        deadlock = None
+        if holds and lock._queue.excluded_by:
+            deadlock = ownership.self_deadlock(holds, self._caller, lock._name)
+        if deadlock and timeout is None:
+            raise InvalidRequest(deadlock)
+        timer = WaitTimer(timeout, Locked, f"{lock._name} was held by others", deadlock)
+        report = None
+        if holds and timeout is None:
+            report = asyncio.get_running_loop().call_later(REPORT_SECONDS, self._report, holds)
+        self._client.waiting.add(waiting)
+        try:
+            async with timer:
+                return await self._wait(timer)
+        finally:
+            self._client.waiting.discard(waiting)
+            if report is not None:
+                report.cancel()
+
+    async def _wait(self, timer: WaitTimer) -> Contender:
+        lock = self._lock
+        admission = lock._queue.admission(lock._ttl_ms)
+        while True:
+            while self._is_obstructed():
+                timer.begin()
+                await asyncio.sleep(PAUSE_SECONDS)
+                self._client.leases.check_open()
+            join = partial(self._join, timer=timer)
+            contender = await admission.run(join, timer.begin, lock._state.is_holding)
+            assert contender is not None, "a caller that waits gets the lock or an error"
+            if await self._keep(contender):
+                return contender
+            if timer.has_expired():  # the last check of the wait has absorbed the cancellation
+                raise asyncio.CancelledError
+
+    async def _join(self, begin: Begin | None, timer: WaitTimer | None = None) -> Contender | None:
+        lock = self._lock
+        label = lock._label
+        if label is None:
+            label = self._client.caller.environment.process().encode(errors="replace")
+        return await lock._queue.first(ttl_ms=lock._ttl_ms, value=label, begin=begin, timer=timer)
+
+    async def _keep(self, contender: Contender) -> bool:
+        """Return whether the object can take the new holder `contender`. Otherwise it leaves, so
+        that a stuck caller in this process does not block other processes.
+        """
+        lock = self._lock
+        if not lock._state.holds:
+            return True
+        if lock._is_exclusive:  # earlier holds are lost, even if no renewal has shown that
+            for earlier in lock._state.holds:
+                if earlier.contender.token < contender.token:
+                    earlier.contender.lose()
+                else:  # the response to this caller was delayed
+                    contender.lose()
+        try:
+            if contender.is_held and not self._is_obstructed():
+                return True
+            await contender.leave()
+        except BaseException:
+            contender.abandon()
+            raise
+        return False
+
+    def _is_obstructed(self) -> bool:
+        """Return whether another caller must first release its lost acquisition of the object."""
+        lock = self._lock
+        rival = ownership.rival_of(
+            lock._state,
+            self._caller,
+            lock._name,
+            is_block=self._is_block,
+            is_exclusive=lock._is_exclusive,
+        )
+        if rival is None:
+            return False
+        now = self._client.leases.now()
+        if rival.reported_at is None:
+            rival.reported_at = now
+        elif now >= rival.reported_at + REPORT_SECONDS:
+            rival.reported_at = now
+            warn_application(
+                f"{lock._name} was lost but not released, so this object cannot be acquired; "
+                "release it even after a loss, or use a new Lock object for each acquisition"
+            )
+        return True
+
+    def _report(self, holds: list[Hold]) -> None:
+        if any(hold.contender.is_held for hold in holds):
+            warn_application(
+                f"a call has waited {REPORT_SECONDS:g} s for {self._lock._name}, which the same "
+                "client holds; if the holder waits for that call, they are deadlocked"
+            )
