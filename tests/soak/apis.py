@@ -41,6 +41,8 @@ TRANSIENT_STATUSES = (
     grpc.StatusCode.CANCELLED,
     grpc.StatusCode.ABORTED,
 )
+INVALID_ETCD_TOKEN = "etcdserver: invalid auth token"
+REPLACED_KEY_REASONS = ("its signing key was replaced", INVALID_ETCD_TOKEN)
 TRANSIENT_ERRORS = (
     kvorum.Unavailable,
     kvorum.DeadlineExceeded,
@@ -55,10 +57,19 @@ REQUEST_ERRORS = (kvorum.KvorumError, grpc.aio.AioRpcError)
 
 
 def is_transient(error: Exception) -> bool:
-    """Return whether a restart or a stalled machine can explain `error`."""
+    """Return whether a planned disruption or a stalled machine can explain `error`."""
     if isinstance(error, grpc.aio.AioRpcError):
-        return error.code() in TRANSIENT_STATUSES
+        return error.code() in TRANSIENT_STATUSES or _needs_login(error)
     return isinstance(error, TRANSIENT_ERRORS)
+
+
+def _needs_login(error: Exception) -> bool:
+    """Return whether `error` rejects a token, as all nodes do after the replacement of a member."""
+    return (
+        isinstance(error, grpc.aio.AioRpcError)
+        and error.code() == grpc.StatusCode.UNAUTHENTICATED
+        and any(reason in error.details() for reason in REPLACED_KEY_REASONS)
+    )
 
 
 def describe(error: Exception) -> str:
@@ -107,7 +118,7 @@ class SdkApi:
     async def connect(self) -> None:
         """Do nothing, because the client connects on demand."""
 
-    async def disconnect(self) -> None:
+    async def disconnect(self, error: Exception | None = None) -> None:
         """Do nothing, because the client replaces broken connections."""
 
     async def perform(self, operation: model.Operation) -> model.Outcome:
@@ -167,8 +178,10 @@ class GrpcConnection:
                 continue
             self._expires_at = time.monotonic() + self._seconds
 
-    async def disconnect(self) -> None:
-        """Close the channel, if it is open."""
+    async def disconnect(self, error: Exception | None = None) -> None:
+        """Close the channel, if it is open. Discard the token if `error` has rejected it."""
+        if error is not None and _needs_login(error):
+            self._login_at = 0.0
         channel, self._channel = self._channel, None
         if channel is not None:
             await channel.close()
@@ -315,6 +328,9 @@ class EtcdApi(GrpcConnection):
                 options = self._options | {"timeout": self._seconds}
                 stream = EtcdStub(self._channel).Watch(iter([request]), **options)
                 async for response in stream:
+                    if INVALID_ETCD_TOKEN in response.cancel_reason:
+                        self._login_at = 0.0
+                        break
                     assert not response.canceled, f"the etcd watch was canceled: {response}"
                     for item in (event.kv for event in response.events):
                         revision = item.mod_revision + 1
@@ -335,6 +351,7 @@ async def _watching(connection: GrpcConnection) -> AsyncIterator[None]:
     except grpc.aio.AioRpcError as error:
         if not is_transient(error):
             raise
+        await connection.disconnect(error)
     finally:
         await connection.disconnect()
 

@@ -151,7 +151,7 @@ class Load(Workloads):
             end, unknown = time.monotonic_ns(), api.may_have_applied(error)
             record = Record(client, begin, end, operation, None, describe(error), unknown)
             self._note_error(f"{api.name} requests", begin, error)
-            await api.disconnect()
+            await api.disconnect(error)
         self._recorder.add(record)
         return record
 

@@ -59,7 +59,7 @@ class Workloads:
                 self._note_error(name, begin, error)
                 has_failed = is_transient(error)
                 if api is not None:
-                    await api.disconnect()
+                    await api.disconnect(error)
 
     def _note_error(self, subject: str, begin_ns: int, error: Exception) -> None:
         kind = "error" if is_transient(error) else "violation"
