@@ -180,8 +180,8 @@ class Config:
     initial_level: int = _option(
         Group.CLUSTER,
         0,
-        "Highest feature level at which a new cluster starts, so that the previous release can "
-        "still run it; 0 = the highest level that all initial nodes support.",
+        "Highest feature level of a new cluster or of 'kvorum up', so that the previous release "
+        "can still run it; 0 = the highest level that all initial nodes support.",
         0,
     )
 

@@ -335,6 +335,12 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     help="Minimum initial revision. [for a local cluster: microseconds since 1970]",
 )
 @click.option(
+    "--initial-level",
+    type=Number(0),
+    metavar="N",
+    help="Feature level, if not below the backup's. [KVORUM_INITIAL_LEVEL, or the highest]",
+)
+@click.option(
     "--without-users",
     is_flag=True,
     help="Omit users and roles, so that the new cluster accepts every client.",
@@ -358,6 +364,7 @@ def restore(
     partitions: int | None,
     replicas: int | None,
     write_quorum: int | None,
+    initial_level: int | None,
     without_users: bool,
     limits: tuple[str, ...],
     revision_bump: int | None,
@@ -390,6 +397,7 @@ def restore(
         revision_bump=revision_bump,
         revision_min=revision_min,
         write_quorum=write_quorum,
+        initial_level=initial_level,
         without_users=without_users,
         limits=limits,
     )

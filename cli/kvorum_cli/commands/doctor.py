@@ -14,6 +14,7 @@ from kvorum import (
     ClusterStatus,
     FaultTolerance,
     KvorumError,
+    Membership,
     Problem,
     Unavailable,
     fault_tolerance_of,
@@ -52,8 +53,8 @@ def doctor(data: Path | None) -> None:
     Lists the most severe problems first and changes nothing. Measures the local disk for up to
     three seconds. Exits with 10 if there is a warning or a critical problem.
 
-    The checks cover quorums, links, zones, disks, clocks, versions, limits, stuck transactions,
-    backups, certificates and auth.
+    The checks cover quorums, links, zones, disks, clocks, versions, the feature level, limits,
+    stuck transactions, backups, certificates and auth.
     """
     problems = _machine_problems(_existing(data))
     cluster_problems, tolerance = _check_cluster()
@@ -123,10 +124,10 @@ def own_certificate_problems(path: Path, now: float) -> list[Problem]:
 
 def _check_cluster() -> tuple[list[Problem], FaultTolerance | None]:
     try:
-        status, in_doubt = call(_query_cluster)
+        status, queried = call(_query_cluster)
     except Stop as stop:
         return [Problem("critical", str(stop), "")], None
-    return [*status_problems(status), *in_doubt], fault_tolerance_of(status)
+    return [*status_problems(status), *queried], fault_tolerance_of(status)
 
 
 async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Problem]]:
@@ -135,10 +136,11 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
         reasons = "; ".join(reason for _, reason in status.unreachable)
         raise Unavailable(f"no node answers the status request: {reasons}")
     try:
+        membership = await client.membership()
         transactions = await client.transactions() if await _may_list_transactions(client) else ()
     except KvorumError:  # no quorum, which the status already reports
         return status, []
-    return status, [
+    stuck = [
         Problem(
             "warning",
             f"transaction {info.id} has kept {info.locks} locks for {info.age:.0f} s",
@@ -146,6 +148,22 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
         )
         for info in transactions
         if info.age > LOCKS_SECONDS_MAX
+    ]
+    return status, [*stuck, *_level_problems(membership)]
+
+
+def _level_problems(membership: Membership) -> list[Problem]:
+    supported = membership.supported_level
+    if supported <= membership.level:
+        return []
+    # This is a note, because an operator may hold the level to allow a rollback.
+    return [
+        Problem(
+            "note",
+            f"the feature level is {membership.level}, but every member supports {supported}",
+            f"run 'kvorum cluster level {supported}' before you upgrade the applications; it "
+            "prevents a rollback",
+        )
     ]
 
 

@@ -56,6 +56,7 @@ class Options:
     revision_above: int = 0
     """The default of `revision_min` exceeds this revision, even if the clock is behind."""
     write_quorum: int | None = None
+    initial_level: int | None = None
     without_users: bool = False
     limits: tuple[str, ...] = ()
     """The cluster limits to raise, each as NAME=VALUE."""
@@ -198,6 +199,8 @@ def _run(
         command += ["--revision-min", str(options.revision_min)]
     if options.write_quorum is not None:
         command += ["--write-quorum", str(options.write_quorum)]
+    if options.initial_level is not None:
+        command += ["--initial-level", str(options.initial_level)]
     if options.without_users:
         command.append("--without-users")
     command += [f"--limit={limit}" for limit in options.limits]

@@ -89,8 +89,9 @@ def up(
 ) -> None:
     """Run a cluster on this machine until Ctrl-C.
 
-    If --data already contains a cluster, it restarts with its original settings. Node options are
-    read from the environment: KVORUM_LOG_LEVEL=debug kvorum up.
+    If --data already contains a cluster, it restarts with its original settings and the highest
+    feature level, unless KVORUM_INITIAL_LEVEL is lower. Node options are read from the environment:
+    KVORUM_LOG_LEVEL=debug kvorum up.
 
     The directory has each node's data, log and process ID: n1/, n1.log and n1.pid. To restart a
     crashed node, run 'kvorum up --detach' in a second shell. With TLS, load the client's settings

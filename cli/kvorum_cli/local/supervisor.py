@@ -34,6 +34,7 @@ from kvorum import (
 )
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop
 from kvorum_cli.local.cluster import LocalCluster, ManifestNode
+from kvorum_cli.local.level import raise_level
 from kvorum_cli.settings import Settings
 from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.groups import known_groups, write_quorum_line
@@ -69,9 +70,13 @@ class StatusPoller:
         self._client = client
         self._seen: set[str] = set()
         """The nodes that have responded since they were started."""
+        self._has_served = False
 
     async def poll(self) -> list[NodeView]:
-        """Query the status of every node, in the order of ``cluster.json``."""
+        """Query the status of every node, in the order of ``cluster.json``.
+
+        When the cluster first serves, also raise its feature level.
+        """
         self._cluster.refresh()
         running = {node.name for node in self._cluster.running()}
         views = await asyncio.gather(
@@ -83,6 +88,9 @@ class StatusPoller:
             views = [view for view in views if view.state != DOWN or view.name in members]
         self._seen -= {view.name for view in views if view.state == DOWN}
         self._seen |= {view.name for view in views if view.status is not None}
+        if not self._has_served and serves(views):
+            self._has_served = True
+            await raise_level(self._client, [view.status for view in views if view.status])
         return views
 
     async def _poll_node(self, node: ManifestNode, is_running: bool) -> NodeView:

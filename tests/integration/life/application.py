@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 
 from kvorum import TLS, AsyncClient, KvorumError, LockLost
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, eventually
 
 LOCK = "leader"
@@ -40,12 +41,15 @@ class Application:
         """A copy of the current progress."""
         return replace(self._progress)
 
-    async def start(self, endpoints: str, between: tuple[Progress, Progress] | None = None) -> None:
+    async def start(
+        self, endpoints: str, level: int, between: tuple[Progress, Progress] | None = None
+    ) -> None:
         """Start with a new client, and check that the cluster has all acknowledged writes.
 
         If the cluster has returned to an earlier time, `between` has the progress before and after
-        that time.
+        that time. Below the highest feature `level`, the application does not fence its writes.
         """
+        self._may_fence = level == FEATURE_LEVEL
         client = AsyncClient(endpoints, tls=self._tls, timeout=WAIT_TIMEOUT_SECONDS)
         self._kv = await self._resources.enter_async_context(client)
         low, high = between or (self._progress, self._progress)
@@ -126,12 +130,18 @@ class Application:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _hold_lock(self) -> None:
-        async with self._kv.lock(LOCK, ttl=LONG_TTL) as lock:
+        lock = self._kv.lock(LOCK, ttl=LONG_TTL)
+        async with AsyncExitStack() as stack:
+            if self._may_fence:
+                await stack.enter_async_context(lock)
+            else:
+                await lock.acquire()
+                stack.push_async_callback(lock.release)
             assert lock.token > self._token, "the fencing token has fallen"
             self._token = lock.token
             self._should_release = False
             while not (self._should_release or self._is_stopping):
-                await self._kv.put("data/reports", str(self._progress.reports + 1), holding=lock)
+                await self._kv.put("data/reports", str(self._progress.reports + 1))
                 self._progress.reports += 1
                 await asyncio.sleep(PAUSE_SECONDS)
 

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.life.manual import Section
 from tests.integration.life.site import ADMINISTRATOR, APPLICATION, Site
 from tests.integration.support.released import RELEASES, installed
@@ -25,24 +26,19 @@ async def deploy(site: Site) -> None:
         await kv.add_role("application")
         await kv.grant("application", everything=True, read=True, write=True)
         await kv.add_user(APPLICATION, roles=["application"])
-    await site.application.start(site.endpoints)
+    await site.application.start(site.endpoints, await site.level())
     await site.application.advance()
     await site.save_backup()
 
 
 async def roll_back_and_upgrade(site: Site) -> None:
-    """Install the previous release on one node at a time, and then the current one."""
-    async with site.client() as kv:
-        if (await kv.membership()).level > RELEASES[-1].level:
-            return  # a forced recovery has raised the feature level
+    """Roll back the nodes. Then upgrade the nodes, the feature level and the application."""
+    if await site.level() > RELEASES[-1].level:
+        return  # a restore or a forced recovery has raised the feature level
     upgrade = Section("upgrades.md", "Rolling upgrade")
     settings = [machine.settings for machine in site.machines]
     for machine in site.machines:
         machine.configure(queue_metrics_users=None)  # the previous release lacks this option
-    if site.is_restored:
-        option = Section("upgrades.md", "Rollback").command("^initial_cluster$")
-        for machine in site.machines:
-            machine.configure(**{option: None})
     await _install(site, installed(RELEASES[-1]))
     async with site.client() as kv:
         status = await kv.cluster_status()
@@ -54,6 +50,10 @@ async def roll_back_and_upgrade(site: Site) -> None:
     for machine, earlier in zip(site.machines, settings, strict=True):
         machine.configure(**earlier)
     await _install(site, None)
+    await site.remedy_for("every member supports")
+    await site.sh(upgrade.command(f"cluster level {FEATURE_LEVEL}"))
+    await site.application.stop()
+    await site.resume()
 
 
 async def _install(site: Site, modules: Path | None) -> None:

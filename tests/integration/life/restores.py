@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from tests.integration.life.manual import Section
 from tests.integration.life.site import ADMINISTRATOR, Site
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, eventually
@@ -85,6 +86,10 @@ async def restore_to_time(site: Site) -> None:
 async def _restore(site: Site, source: Path, options: str = "") -> str:
     """Restore `source` on all machines, and return the output of the last restore command."""
     section = Section("backup.md", "Restore on several machines")
+    level = FEATURE_LEVEL
+    if await site.level() < level and site.chance.random() < 0.5:
+        level = OLDEST_LEVEL
+        options += " " + Section("upgrades.md", "The feature level").command("^--initial-level")
     for machine in site.machines:
         await machine.stop()
         await site.sh(section.command("^mv "), machine)
@@ -101,8 +106,8 @@ async def _restore(site: Site, source: Path, options: str = "") -> str:
             await site.sh(section.command("^rm "), machine)
     for machine in site.machines:
         machine.start()
-    site.is_restored = True
     await site.healthy()
+    assert await site.level() == level
     await site.sh(section.command("kvorum status"))
     await site.sh(section.command("kvorum verify"))
     for machine in site.machines:

@@ -35,7 +35,6 @@ class Site:
         self.machines: list[Machine] = []
         """The machines of the current members."""
         self.application = Application(self.tls(APPLICATION))
-        self.is_restored = False
         self._all_machines: list[Machine] = []
 
     @property
@@ -168,8 +167,13 @@ class Site:
         for lock in listed["locks"]:
             if lock["name"] == LOCK:
                 await self.sh(stuck.command("locks break", {"NAME": LOCK, "TOKEN": lock["token"]}))
-        await self.application.start(self.endpoints, between)
+        await self.application.start(self.endpoints, await self.level(), between)
         await self.save_backup()
+
+    async def level(self) -> int:
+        """Return the cluster's feature level."""
+        async with self.client() as kv:
+            return (await kv.membership()).level
 
     async def remedy_for(self, finding: str) -> str:
         """Wait until ``doctor`` reports a problem with `finding`, and return its remedy."""

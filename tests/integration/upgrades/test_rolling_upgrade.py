@@ -284,6 +284,7 @@ class Operator:
         await eventually(is_offered, "'kvorum cluster level' offers the new level")
         raised = await self.run("cluster", "level", str(FEATURE_LEVEL))
         assert raised == f"feature level {FEATURE_LEVEL}\n"
+        self.tell_loads("fence")  # a running client needs no restart
         await self.expect_progress()
 
     async def expect_level_rejected(self, level: int) -> None:
@@ -320,6 +321,7 @@ async def under_load(cluster: Cluster, old: Path) -> AsyncIterator[Operator]:
     ):
         assert await old_load.line() == PREVIOUS.version
         assert await new_load.line() == kvorum.__version__
+        old_load.input.write(b"fence\n")  # the current client must wait for the new level
         operator = Operator(cluster, kv, [old_load, new_load], history)
         yield operator
         await operator.expect_progress()
