@@ -4,6 +4,7 @@
     python -m bench client         the Python client, relative to etcd with aetcd
     python -m bench recipes        blocking clients, relative to ZooKeeper, PostgreSQL and Redis
     python -m bench limits         writes per hit on a moving window, from 32 threads
+    python -m bench fences         CPU time of writes in a lock's block, relative to plain writes
     python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
     python -m bench idle           writes per plain and delayed job, with --clients idle workers
     python -m bench scaling        the estimated capacity of nine nodes, relative to three
@@ -41,6 +42,7 @@ from bench import (
     bursts,
     etcd_api,
     expiring,
+    fences,
     history,
     idle_workers,
     large,
@@ -89,6 +91,7 @@ BENCHMARKS = {
     "availability": availability,
     "bursts": bursts,
     "limits": moving_window,
+    "fences": fences,
     "idle": idle_workers,
     "transactions": transactions,
     "storage": storage,
@@ -144,6 +147,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             return cases
         case "limits":
             results = await moving_window.measure(directory, rounds, _log)
+        case "fences":
+            results = await fences.measure(directory, rounds, _log)
         case "idle":
             workers = options.clients or idle_workers.WORKERS
             results = await idle_workers.measure(directory, rounds, workers, _log)

@@ -160,6 +160,8 @@ class AsyncClient(
     _environment = Environment()
     _variables: Mapping[str, str] = os.environ
 
+    _is_fenced_by_blocks = True
+
     def __init__(
         self,
         endpoints: str | Sequence[str] | None = None,

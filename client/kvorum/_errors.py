@@ -32,6 +32,8 @@ class KvorumError(Exception):
     """The error code that the node returned, for gateways that forward it."""
     _rule = ""
     """The name of the limit or rule that the request violated (see `kvorum_proto.wire.rules`)."""
+    _fence: tuple[bytes, int] | None = None
+    """The key and the token of the fence whose loss has rejected a write."""
     _is_timeout = False
     """Whether `run_transaction` has raised this error of an attempt because its time ran out."""
 
@@ -307,6 +309,7 @@ _ERROR_TYPES: dict[int, type[KvorumError]] = {
     wire.TRANSACTION_ABORTED: TransactionAborted,
     wire.REQUEST_ID_REUSED: InvalidRequest,
     wire.REQUEST_IDS_FULL: Busy,
+    wire.FENCE_LOST: LeaseLost,
     wire.NOT_LEADER: Unavailable,
     wire.BUSY: Busy,
     wire.UNAVAILABLE: Unavailable,
@@ -346,6 +349,8 @@ def from_wire(error: wire.Error) -> KvorumError:
         exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
     exception._code = error.code
     exception._rule = error.rule
+    if error.code == wire.FENCE_LOST:
+        exception._fence = error.fence.key, error.fence.token
     if error.has_yielded and isinstance(exception, Locked):
         exception._has_yielded = True
     return exception

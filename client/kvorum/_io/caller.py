@@ -333,8 +333,7 @@ class Caller:
     ) -> list[T]:
         """Wait for all `calls`, and return their results in order, or raise their `first_error`.
 
-        If a write succeeded, here or earlier (`has_written`), the errors in `INTERRUPTIONS` become
-        `UnknownOutcome`, because they would claim that nothing was written.
+        If a write succeeded, here or earlier (`has_written`), raise as `raise_partial` does.
         """
         if len(calls) == 1 and not has_written:
             return [await self.finish(calls[0])]
@@ -344,14 +343,8 @@ class Caller:
             return [future.result() for _, future in calls]
         error = first_error(errors)
         call, _ = calls[0]
-        is_partial = isinstance(call, CommandCall) and (has_written or len(errors) < len(calls))
-        # Subclasses such as Busy and DiskFull keep their type, because their remedy differs.
-        if is_partial and type(error) in INTERRUPTIONS:
-            raise partly_applied(
-                f"the {call.request} request was split into several commands and only some of them "
-                "were confirmed; repeat the request if applying it twice is harmless",
-                error,
-            ) from error
+        if isinstance(call, CommandCall) and (has_written or len(errors) < len(calls)):
+            raise_partial(call.request, error)
         raise error
 
     async def finish_each(
@@ -362,15 +355,19 @@ class Caller:
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):
-            if has_written and (closed := self.connections.unusable):
-                raise partly_applied("only some of the request's commands were applied", closed)
             step = subjects[first : first + STEP_CALLS_MAX]
-            self.dispatcher.pending.check_capacity(len(step))
+            self.check_step(len(step), has_written=has_written)
             calls = [start(subject) for subject in step]
             results += await self.finish_all(calls, has_written=has_written)
             call, _ = calls[0]
             has_written = isinstance(call, CommandCall)
         return results
+
+    def check_step(self, calls: int, *, has_written: bool) -> None:
+        """Raise if a bulk method cannot start its next `calls` requests."""
+        if has_written and (closed := self.connections.unusable):
+            raise partly_applied("only some of the request's commands were applied", closed)
+        self.dispatcher.pending.check_capacity(calls)
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:
         """Sleep for a random time whose bound doubles with each conflict, at most `seconds_max`."""
@@ -403,6 +400,28 @@ def first_error(errors: Sequence[BaseException]) -> BaseException:
     `UnknownOutcome` has priority, because the caller must learn that a write may have been applied.
     """
     return next((error for error in errors if isinstance(error, UnknownOutcome)), errors[0])
+
+
+def raise_partial(request: str, error: BaseException) -> NoReturn:
+    """Raise `error` for a `request` of which other commands succeeded. The errors in
+    `INTERRUPTIONS` become `UnknownOutcome`, because they would claim that nothing was written.
+    """
+    mark_partial(error)
+    # Subclasses such as Busy and DiskFull keep their type, because their remedy differs.
+    if type(error) in INTERRUPTIONS:
+        raise partly_applied(
+            f"the {request} request was split into several commands and only some of them "
+            "were confirmed; repeat the request if applying it twice is harmless",
+            error,
+        ) from error
+    raise error
+
+
+def mark_partial(error: BaseException) -> None:
+    """Correct the message of `error`, which has ended a call after some of its writes."""
+    if isinstance(error, KvorumError) and error.args:
+        message = str(error.args[0]).replace("nothing was written", "the call was partly applied")
+        error.args = (message, *error.args[1:])
 
 
 def partly_applied(problem: str, error: BaseException) -> UnknownOutcome:

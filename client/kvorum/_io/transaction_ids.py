@@ -14,16 +14,21 @@ LOG_TIME_ERROR_SECONDS = 1.0
 
 
 async def new_identity(
-    caller: Caller, primary: int, deadline: float, ticket: bytes = b""
+    caller: Caller,
+    primary: int,
+    deadline: float,
+    ticket: bytes = b"",
+    *,
+    lifetime: float = LIFETIME_SECONDS_MAX,
 ) -> TransactionId:
     """Return the id of a new commit attempt.
 
-    The attempt expires at the event loop time `deadline`, or after `LIFETIME_SECONDS_MAX` if that
+    The attempt expires at the event loop time `deadline`, or after `lifetime` seconds if that
     is sooner. The id starts with `ticket`, by which nodes recognize the attempt's reservation.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))
-    lifetime = max(0.0, min(deadline - loop.time(), LIFETIME_SECONDS_MAX))
+    lifetime = max(0.0, min(deadline - loop.time(), lifetime, LIFETIME_SECONDS_MAX))
     return TransactionId(
         number=ticket + caller.environment.randomness.randbytes(NUMBER_BYTES - len(ticket)),
         primary=primary,

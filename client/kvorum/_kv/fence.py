@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol, Self, TypeAlias
 
 from kvorum._core.results import GET
+from kvorum._core.routing import RoutingTable
 from kvorum._errors import InvalidRequest, LeaseLost, LockLost
 from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX, RESERVED
 from kvorum._types import Duration
-from kvorum_proto.command_pb2 import Compare, Query, RangeRead
+from kvorum_proto.command_pb2 import FenceList, Query, RangeRead
 
 
 class Fence:
@@ -22,12 +23,15 @@ class Fence:
     another thread or process. It can be pickled, or converted with `str` and `parse`.
     """
 
-    __slots__ = ("_caller", "_cluster", "_key", "_lose", "_token")
+    __slots__ = ("_caller", "_cluster", "_encoded", "_group", "_key", "_lose", "_token")
 
     def __init__(self, cluster: bytes, key: bytes, token: int) -> None:
         self._cluster = cluster
         self._key = bytes(key)
         self._token = token
+        self._encoded = b""
+        self._group = 0
+        """`_locate` sets these two. Encoded fences can be concatenated."""
         self._caller: Caller | None = None
         self._lose: Callable[[], None] | None = None
 
@@ -81,8 +85,13 @@ class Fence:
         nouns = {"queue": "job of", "election": "leadership of", "semaphore": "permit of"}
         return f"the {nouns.get(kind, 'lock')} {name!r}"
 
-    def _compare(self) -> Compare:
-        return Compare(key=self._key, relation=Compare.EQUAL, create_revision=self._token)
+    def _locate(self, table: RoutingTable) -> int:
+        """Set `_encoded` and `_group`, and return the group."""
+        message = FenceList()
+        message.fences.add(key=self._key, token=self._token)
+        self._encoded = message.SerializeToString()
+        self._group = table.group_of(self._key)
+        return self._group
 
     def _read(self) -> RangeRead:
         """Return the read with which a transaction validates that the fence is still held."""
@@ -92,16 +101,20 @@ class Fence:
         revision = self._token if self._is_job else INT64_MAX
         return RangeRead(key=self._key, range_end=self._key + b"\x00", revision=revision, count=1)
 
-    def _report_loss(self, caller: Caller) -> LeaseLost:
+    def _report_loss(self, caller: Caller, remedy: str = "") -> LeaseLost:
         """Mark the hold as lost, and return the error for a write of `caller`."""
         # Another client may run in another thread, from which `_lose` must not be called.
         if self._lose is not None and caller is self._caller:
             self._lose()
-        error_type = LeaseLost if self._is_job else LockLost
-        return error_type(
-            f"{self._name} is no longer held with token {self._token}, because it expired or was "
-            "released or broken; nothing was written"
+        return self._loss_error("it expired or was released or broken", remedy)
+
+    def _loss_error(self, reason: str, remedy: str) -> LeaseLost:
+        error = (LeaseLost if self._is_job else LockLost)(
+            f"{self._name} is no longer held with token {self._token}, because {reason}; "
+            f"nothing was written{remedy}"
         )
+        error._fence = self._key, self._token
+        return error
 
 
 class Held(Protocol):

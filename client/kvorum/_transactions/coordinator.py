@@ -9,7 +9,7 @@ transaction. After that, only the primary knows the outcome. See `docs/reference
 """
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import replace
 from typing import Literal, TypeAlias
 
@@ -65,12 +65,15 @@ def identity_of(text: str) -> TransactionId:
     return identity
 
 
-def primary_of(parts: Mapping[int, TransactionPart]) -> int:
-    """Choose the primary: among the groups with writes, the one with the most reads."""
+def primary_of(parts: Mapping[int, TransactionPart], fenced: Container[int] = ()) -> int:
+    """Choose the primary: among the groups with writes, the one with the most reads and fences."""
     # The primary does not prepare and so locks no keys. This choice saves the most read locks.
     written = [group for group, part in parts.items() if part.writes]
     assert written, "a commit requires a write"
-    return max(written, key=lambda group: len(parts[group].reads) + len(parts[group].scans))
+    return max(
+        written,
+        key=lambda group: len(parts[group].reads) + len(parts[group].scans) + (group in fenced),
+    )
 
 
 class Phase(enum.Enum):

@@ -14,7 +14,8 @@ from kvorum._errors import (
     LeaseLost,
 )
 from kvorum._interrupts import is_interrupt
-from kvorum._kv.fence import Fence, Holding, fences_of
+from kvorum._kv.fence import Holding
+from kvorum._kv.fencing import Fencing, fencing_of
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.coordinator import (
     identity_of,
@@ -86,7 +87,7 @@ class TransactionMethods(KeyValue):
             Conflict: Data that the transaction read has changed.
             Locked: Other transactions held locks on its keys until the deadline.
             TransactionAborted: The transaction expired before it was decided.
-            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
+            LeaseLost: A job or lock (`LockLost`) that fences it has been lost. Do not retry.
             UnknownOutcome: The transaction may be committed; call `transaction_outcome`.
 
         Example::
@@ -99,18 +100,18 @@ class TransactionMethods(KeyValue):
             assert (await kv.get("account/b")).value == b"10"
         """
         seconds = self._caller.seconds(timeout)
-        fences, loss = self._fences_or_loss(holding)
-        return Transaction(self._caller, protocol, seconds, fences=fences, loss=loss)
+        fencing, loss = self._fencing_or_loss(holding)
+        return Transaction(self._caller, protocol, seconds, fencing=fencing, loss=loss)
 
-    def _fences_or_loss(self, holding: Holding) -> tuple[tuple[Fence, ...], LeaseLost | None]:
+    def _fencing_or_loss(self, holding: Holding) -> tuple[Fencing | None, LeaseLost | None]:
         try:
-            return fences_of(holding), None
+            return fencing_of(holding, by_default=False), None  # the commit finds the blocks
         except LeaseLost as loss:
             if not self._caller.running_jobs:
                 raise
             # Leave the loss to the commit. An error here would skip `Transaction.finish`, so a job
             # whose block catches that error would be deleted without its effects.
-            return (), loss
+            return None, loss
 
     async def run_transaction(
         self,
@@ -145,7 +146,7 @@ class TransactionMethods(KeyValue):
             Conflict: Data that the last attempt read has changed.
             Locked: Other transactions held locks during the last attempt.
             TransactionAborted: The last attempt expired before it could commit.
-            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
+            LeaseLost: A job or lock (`LockLost`) that fences it has been lost. Do not retry.
             UnknownOutcome: The transaction may be committed. It is not retried.
 
         Example::
@@ -168,7 +169,7 @@ class TransactionMethods(KeyValue):
         read_failures = 0
         last_error = None
         attempted: dict[int, TransactionPart] = {}
-        fences, loss = self._fences_or_loss(holding)
+        fencing, loss = self._fencing_or_loss(holding)
         with closing(Retries(caller, caller.seconds(timeout))) as retries:
             while True:
                 may_repeat = attempts < attempts_max
@@ -179,7 +180,7 @@ class TransactionMethods(KeyValue):
                     math.inf,
                     retries=retries,
                     is_repeated=may_repeat,
-                    fences=fences,
+                    fencing=fencing,
                     loss=loss,
                 )
                 try:

@@ -46,7 +46,7 @@ from kvorum._types import (
 
 NO_REVISION = 0
 DELETED_KEYS_MAX = 1000
-"""The largest range in several partitions that `delete_atomically` deletes without `holding`."""
+"""The largest range in several partitions that `delete_atomically` deletes."""
 
 
 async def apply_txn(client: TransactionMethods, txn: Txn, holding: Holding = None) -> TxnResult:
@@ -93,13 +93,7 @@ async def delete_atomically(
 ) -> DeleteRangeResult | None:
     """Delete all of `keys`, or delete nothing and return None if the caller must delete them in
     batches.
-
-    Batches cannot be fenced, so with `holding`, raise an error instead of returning None.
     """
-    if holding is not None:
-        (result,) = (await apply_txn(client, Txn(then=(keys,)), holding)).results
-        assert isinstance(result, DeleteRangeResult), "a result has the type of its operation"
-        return result
     try:
         return await client.delete_range(
             start=keys.start,
@@ -107,6 +101,7 @@ async def delete_atomically(
             prefix=keys.prefix,
             everything=keys.everything,
             atomic=True,
+            holding=holding,
         )
     except RangeTooLarge:
         return None
@@ -124,7 +119,7 @@ async def delete_atomically(
         # added after this scan is not deleted.
         names = [item.key async for item in found]
         if 0 < len(names) <= DELETED_KEYS_MAX:  # an empty range is left to the caller too
-            async with client.transaction() as t:
+            async with client.transaction(holding=holding) as t:
                 for name in names:
                     t.delete(name)
             return DeleteRangeResult(NO_REVISION, len(names))

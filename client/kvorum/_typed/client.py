@@ -193,6 +193,7 @@ class TypedClient(Generic[T]):
         function: Callable[[T | None], T | Awaitable[T | None] | None],
         *,
         attempts_max: int = ATTEMPTS_MAX,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> TypedItem[T] | MaybeNone:
         """Apply `function` to the decoded value of `key`, retrying if another client writes
@@ -218,7 +219,8 @@ class TypedClient(Generic[T]):
             new = await result if inspect.isawaitable(result) else result
             return None if new is None else codec.encode(new)
 
-        item = await self._client.update(key, change, attempts_max=attempts_max, timeout=timeout)
+        optimistic = self._client.optimistic(key, attempts_max=attempts_max)
+        item = await optimistic.update(change, holding=holding, timeout=timeout)
         return typed_item(item, codec)
 
     def transaction(

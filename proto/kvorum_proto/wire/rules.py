@@ -7,6 +7,8 @@ such field, so they are part of the protocol: never reword one.
 EXPIRY_LAG = "expiry_lag"
 """The rule of a BUSY error when keys with a TTL are written faster than they can be expired."""
 DUPLICATE_KEY = "duplicate_key"
+FENCE = "fence"
+"""The rule of a PERMISSION_DENIED error for the key of a fence."""
 STORAGE_QUOTA = "storage_quota_bytes"
 
 WRONG_PASSWORD = "no user of this name has this password"

@@ -21,6 +21,8 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.text.shorten import shorten
+from kvorum_proto.wire.fences import fences_in
+from kvorum_proto.wire.rules import FENCE
 from kvorum_server.auth.permissions import Capability, Permissions
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
 from kvorum_server.state_machine import SEQUENTIAL_DIGITS
@@ -37,6 +39,10 @@ def authorize_command(
     permissions: Permissions, submission: Submission, lease_keys: LeaseKeys
 ) -> Error | None:
     """Check a client's command to a partition."""
+    for key, _ in fences_in(submission.fences):
+        if denial := _read(permissions, key, b""):
+            denial.rule = FENCE
+            return denial
     match submission.WhichOneof("command"):
         case "put":
             put = submission.put  # fast path for the most common command

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvorum_proto.command_pb2 import Result
+from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.config import Config
 from kvorum_server.events import Effects, Reply, Transition, Watched
@@ -116,6 +117,8 @@ class Outbox:
         """The Unix time in microseconds, or 0. It dates revisions and is reported to clients. The
         node's timeouts must not depend on it, because the system clock can jump.
         """
+        self.level = OLDEST_LEVEL
+        """The cluster's feature level, which is read once per turn."""
         self.name_of = name_of
         """Returns the name of the user with a given number."""
         self.budget = TurnBudget(Config()) if budget is None else budget

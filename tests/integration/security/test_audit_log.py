@@ -180,5 +180,5 @@ async def test_fenced_writes_are_not_logged_as_aborts(tmp_path: Path) -> None:
                 await kv.put(key, "", holding=lock)
         await kv.put("team/last", "")
         await audit.line(about=str({"key": "team/last"}))
-        assert [line["about"]["keys"] for line in audit.lines(act="txn")] == [[key] for key in keys]
+        assert [line["about"]["key"] for line in audit.lines(act="put")][-9:-1] == keys
         assert audit.lines(act="decide") == []

@@ -289,6 +289,18 @@ MUTANTS = (
         scenario="lists",
     ),
     Mutant(
+        transactions.skip_fence_check,
+        "design: fenced writes",
+        profiles.working_cluster,
+        scenario="fencing",
+    ),
+    Mutant(
+        transactions.commit_without_fence_check,
+        "design: fenced writes",
+        profiles.remote_fences,
+        scenario="fencing",
+    ),
+    Mutant(
         transactions.apply_after_fence_ended,
         "design: fenced writes",
         profiles.remote_fences,

@@ -127,6 +127,17 @@ def start_watch_ignoring_locks(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Caller, "revisions", revisions)
 
 
+def skip_fence_check(patch: pytest.MonkeyPatch) -> None:
+    """A node applies a plain write without checking its fences."""
+    patch.setattr("kvorum_server.kv.machine.check_fences", lambda *arguments: None)
+
+
+def commit_without_fence_check(patch: pytest.MonkeyPatch) -> None:
+    """A node prepares or commits a transaction without checking its fences."""
+    name = "kvorum_server.kv.transactions.transaction.check_fences"
+    patch.setattr(name, lambda *arguments: None)
+
+
 def apply_after_fence_ended(patch: pytest.MonkeyPatch) -> None:
     """A fenced write is applied although its lock's partition no longer protects the hold."""
     patch.setattr(Transactions, "check_pending", lambda self, identity: None)

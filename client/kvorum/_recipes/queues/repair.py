@@ -6,10 +6,12 @@ Each change is one conditional txn for one job, so producers and consumers can k
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from kvorum._core.results import LEASE_REVOKE
 from kvorum._errors import KvorumError
-from kvorum._io.caller import first_error
+from kvorum._io.caller import first_error, mark_partial
+from kvorum._kv.fencing import Fencing
 from kvorum._operations import Compare, Delete, Field, Get, Operation, RecipeKey
 from kvorum._recipes.queues.info import JobState
 from kvorum._recipes.queues.inspection import Inspection
@@ -20,8 +22,11 @@ from kvorum_proto.command_pb2 import CommandBatch
 CHANGED_PAGE_JOBS = 256
 
 
+@dataclass(frozen=True)
 class Repair(Inspection):
     """The changes of one call on a queue."""
+
+    fencing: Fencing | None = None
 
     async def remove(self, job: bytes, state: JobState | None = None) -> bool:
         """Delete `job` if it is in `state` (None matches any). Return whether it was deleted."""
@@ -40,6 +45,7 @@ class Repair(Inspection):
                 when=[*is_in_state, Field("mod_revision", keys.delayed + job) == revision],
                 then=then,
                 otherwise=[Get(keys.delayed + job)],
+                holding=self.fencing,
                 timeout=self.timeout,
             )
             if result.succeeded:
@@ -83,7 +89,10 @@ class Repair(Inspection):
     async def revive(self, job: bytes) -> bool:
         """Move a failed `job` to the line. Return whether the job was moved."""
         result = await self.client.txn(
-            when=self._conditions(job, "failed"), then=self.keys.revive(job), timeout=self.timeout
+            when=self._conditions(job, "failed"),
+            then=self.keys.revive(job),
+            holding=self.fencing,
+            timeout=self.timeout,
         )
         return result.succeeded
 
@@ -97,6 +106,7 @@ class Repair(Inspection):
                 *(Field("version", key) == 0 for key in state_keys),
             ],
             then=keys.revive(job),
+            holding=self.fencing,
             timeout=self.timeout,
         )
         return result.succeeded
@@ -110,6 +120,7 @@ class Repair(Inspection):
         result = await self.client.txn(
             when=[Field("mod_revision", key) == delayed.mod_revision],
             then=self.keys.promote(job, delayed.value[:DIGITS]),
+            holding=self.fencing,
             timeout=self.timeout,
         )
         return result.succeeded
@@ -124,7 +135,10 @@ class Repair(Inspection):
         changed = 0
         async for jobs in self._ids(state, CHANGED_PAGE_JOBS):
             outcomes = await asyncio.gather(*map(change, jobs), return_exceptions=True)
-            if errors := [error for error in outcomes if isinstance(error, BaseException)]:
-                raise first_error(errors)
             changed += outcomes.count(True)
+            if errors := [error for error in outcomes if isinstance(error, BaseException)]:
+                error = first_error(errors)
+                if changed:
+                    mark_partial(error)
+                raise error
         return changed

@@ -16,6 +16,7 @@ replicas do not know the new deadline (see ``LeaseTable.create``).
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Query, Submission
+from kvorum_proto.wire.fences import fences_in
 from kvorum_server.kv.commands.locks import LockTable
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.lease import LeaseTable
@@ -41,7 +42,10 @@ class OverdueKeys:
         versions = self._versions
         leases = self._leases
         deleted = 0
-        for key in sorted(named_keys(command, command.WhichOneof("command"))):
+        keys = named_keys(command, command.WhichOneof("command"))
+        for key, _ in fences_in(command.fences):
+            keys.add(key)
+        for key in sorted(keys):
             identity = self._overdue_lease(key, leases.stamp)
             if identity:
                 # Ending the lease of a locked key keeps later transactions from locking the key

@@ -31,6 +31,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.store_pb2 import TxnRequest
+from kvorum_proto.wire.fences import FENCES_BYTES_MAX, FENCES_MAX, fences_in
 from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
@@ -58,6 +59,9 @@ VALIDATED_READS_MAX: Final = 1 << 18
 many as fit in the client library's largest request (2 MiB).
 """
 
+FENCED_COMMANDS = frozenset(
+    {"put", "delete", "delete_range", "increment", "txn", "prepare", "decide"}
+)
 RELATIONS = frozenset(Compare.Relation.values())
 
 
@@ -81,13 +85,15 @@ class Validator:
     'the key is empty'
     """
 
-    __slots__ = ("_checks", "_config", "_tokens")
+    __slots__ = ("_checks", "_config", "_tokens", "_valid_fences")
 
     def __init__(self, config: Config, tokens: TokenRange | None = None) -> None:
         self._config = config
         # Keys never move between partitions, so the partition of a key is not checked again when
         # the command is applied.
         self._tokens = tokens
+        self._valid_fences = b""
+        """The last list that passed ``_fences``. A holder's commands usually arrive together."""
         self._checks: dict[str, Callable[[Any], None]] = {
             "put": self._put,
             "delete": self._delete,
@@ -126,6 +132,8 @@ class Validator:
                 check(getattr(submission, arm))
             if submission.HasField("request"):
                 check_request(submission, arm)
+            if fences := submission.fences:
+                self._fences(fences, arm)
         except Rejection as rejection:
             return rejection.error
         if submission.session and not submission.sequence:
@@ -144,6 +152,21 @@ class Validator:
             raise _invalid("a txn in a query may only read; send a txn that writes as a command")
         self._request(txn.ByteSize())
         self._txn_contents(txn)
+
+    def _fences(self, encoded: bytes, arm: str | None) -> None:
+        if arm not in FENCED_COMMANDS:
+            raise _invalid(f"{arm} does not accept fences; omit them")
+        if encoded == self._valid_fences:
+            return
+        fences = fences_in(encoded)
+        if not fences:
+            raise _invalid(
+                f"the fences must be an encoded FenceList with at most {FENCES_MAX} fences and "
+                f"{FENCES_BYTES_MAX} bytes"
+            )
+        for key, _ in fences:
+            self._key(key)
+        self._valid_fences = encoded
 
     # --- Checks by command ---
 

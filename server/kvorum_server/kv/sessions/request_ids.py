@@ -2,7 +2,8 @@
 
 Sessions suit long-lived clients. A client that sends a single request, in any language and through
 any node, attaches a ``RequestId`` instead. The group stores the id with the result, including
-errors. Only LOCKED is not stored, because a retry must then run the command again.
+errors. Only LOCKED and FENCE_LOST are not stored, because a retry must then run the command again,
+in the second case without that fence.
 
 Log time is divided into periods of ``request_id_retention_ms``. An id is looked up in the current
 and the previous period, so it is retained for between one and two periods.
@@ -181,7 +182,7 @@ class RequestIds:
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
-        if Result.FromString(result).error.code == ErrorCode.LOCKED:
+        if Result.FromString(result).error.code in (ErrorCode.LOCKED, ErrorCode.FENCE_LOST):
             return
         key = self._row_key(self._period, _name(request, user))
         row = request.digest + result

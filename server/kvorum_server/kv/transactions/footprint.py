@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
+from kvorum_proto.wire.fences import fences_in
 from kvorum_server.kv.commands.locks import is_in_range, key_of
 from kvorum_server.types import TO_THE_END
 
@@ -93,11 +94,16 @@ def footprint_of_write(submission: Submission) -> Footprint:
 def footprint_of_command(submission: Submission) -> Footprint | None:
     """Return the keys of a prepare, a decide or a plain write, and None for other commands."""
     arm = submission.WhichOneof("command")
-    if arm == "prepare":
-        return footprint_of_part(submission.prepare.part)
-    if arm == "decide":
-        return footprint_of_part(submission.decide.part)
-    return footprint_of_write(submission) if arm in PLAIN_WRITES else None
+    if arm in ("prepare", "decide"):
+        footprint = footprint_of_part(getattr(submission, arm).part)
+    elif arm in PLAIN_WRITES:
+        footprint = footprint_of_write(submission)
+    else:
+        return None
+    if not submission.fences:
+        return footprint
+    keys = footprint.reads.keys | {key for key, _ in fences_in(submission.fences)}
+    return Footprint(KeySet(keys, footprint.reads.ranges), footprint.writes, footprint.is_backup)
 
 
 def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[Span, bool]]:

@@ -12,10 +12,8 @@ from kvorum import (
     JSON,
     ClientClosed,
     DeadlineExceeded,
-    Get,
     InvalidRequest,
     LeaseLost,
-    LimitExceeded,
     LockLost,
     OutOfBounds,
     Put,
@@ -24,8 +22,9 @@ from kvorum import (
 from kvorum._core.results import DECIDED, PREPARED, PUT
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.fence import Fence
-from kvorum._kv.fence_locks import fence_locks
+from kvorum._kv.fence_locks import join_locks
 from kvorum._kv.fenced_write import fenced_write
+from kvorum._kv.fencing import fencing_of
 from kvorum_proto import command_pb2 as wire
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
@@ -37,6 +36,19 @@ async def break_lock(kv, lock):
     """End the hold in the cluster, so that its client does not know."""
     await kv.revoke_lease(lock._taken().kept_lease.lease)
     assert lock.held
+
+
+@contextlib.asynccontextmanager
+async def fence_locked(kv, primary, lock):
+    """Read-lock the key of `lock`, as a write to the group `primary` does."""
+    caller, deadline = kv._caller, asyncio.get_running_loop().time() + 10
+    fences = fencing_of(lock).by_group(caller, caller.dispatcher.table)
+    locks = join_locks(caller, primary, fences, 1, 10, deadline)
+    try:
+        await locks.acquired()
+        yield
+    finally:
+        locks.leave(1)
 
 
 async def put_in_block(kv, key, holding, protocol="2pc"):
@@ -207,7 +219,7 @@ def test_late_write_does_not_borrow_the_next_hold():
         async with lock:
             await asyncio.create_task(kv.put("k", "from a child task", holding=lock))
             resume.set()
-            with pytest.raises(LockLost, match="another thread or task"):
+            with pytest.raises(LockLost, match="held for other code"):
                 await late
         with pytest.raises(LockLost, match="released"):
             await kv.put("k", "after the block", holding=lock)
@@ -297,7 +309,9 @@ def test_write_is_rejected_if_the_lock_partition_needs_a_session():
         batch.submissions.add().put.key = (await key_for(kv, False)).encode()
         async with kv.lock("{l}") as lock:
             with pytest.raises(InvalidRequest, match="sessions=False"):
-                await fenced_write(kv._caller, batch, PUT, [lock.fence], None)
+                await fenced_write(
+                    kv._caller, batch.submissions[0].put.key, batch, PUT, fencing_of(lock), None
+                )
 
     run_client(program, sessions=False)
 
@@ -341,24 +355,29 @@ def test_concurrent_writes_keep_their_own_fence_timeout_and_cancellation():
 
 
 @BOTH
-def test_txn_at_the_operation_limit_names_holding(is_near):
+def test_fences_count_towards_no_limit(is_near):
     async def program(kv):
-        reads = [Get(await key_for(kv, is_near))] * QUIET_CONFIG.transaction_operations_max
-        async with kv.lock("{l}") as lock:
-            await kv.txn(then=reads[1:], holding=lock)
-            with pytest.raises(LimitExceeded, match="each lock in holding"):
-                await kv.txn(then=reads, holding=lock)
+        tag = "{%s}" % (await key_for(kv, is_near))
+        puts = [Put(f"{tag}{n}", "") for n in range(QUIET_CONFIG.transaction_operations_max)]
+        keys = [f"{tag}{n}" for n in range(QUIET_CONFIG.transaction_keys_max)]
+        async with kv.lock("{l}"), kv.lock("{l}2"):
+            await kv.txn(then=puts)
+            for protocol in ("2pc", "3pc"):
+                async with kv.transaction(protocol=protocol) as t:
+                    for key in keys:
+                        t.put(key, "")
+            await kv.put_many({f"{key}/": "" for key in keys})
+            assert (await kv.delete_range(prefix=tag)).deleted == 2 * len(keys)
 
     run_client(program)
 
 
 def test_shared_transaction_lasts_until_its_last_write_ends():
     async def program(kv):
-        home, other = [(await kv.partition_of(k)).group for k in ("{l}", await key_for(kv, False))]
+        other = (await kv.partition_of(await key_for(kv, False))).group
 
         async def count_transactions_after(seconds):
-            with fence_locks(kv._caller, other, {home: [lock.fence]}) as locks:
-                await locks.acquired(asyncio.get_running_loop().time() + 10)
+            async with fence_locked(kv, other, lock):
                 await asyncio.sleep(seconds)
                 return len(await kv.transactions())
 
@@ -376,7 +395,7 @@ def test_parse_accepts_or_rejects_mutated_text():
         with contextlib.suppress(InvalidRequest):
             fence = Fence.parse(text)
             assert repr(fence) == repr(Fence.parse(str(fence)))
-            assert fence._compare().create_revision > 0
+            assert fence._token > 0
             accepted += 1
     assert 0 < accepted < 2000
 
@@ -413,13 +432,12 @@ def test_cycle_across_partitions_takes_at_most_twice_the_virtual_time(write, nod
 
 def test_release_that_overtakes_the_end_of_a_write_waits_for_no_tick():
     async def program(kv):
-        home, other = [(await kv.partition_of(k)).group for k in ("{l}", await key_for(kv, False))]
+        other = (await kv.partition_of(await key_for(kv, False))).group
         loop, lock = asyncio.get_running_loop(), kv.lock("{l}")
         for _ in range(3):
             await lock.acquire()
             started_at = loop.time()
-            with fence_locks(kv._caller, other, {home: [lock.fence]}) as locks:
-                await locks.acquired(started_at + 10)
+            async with fence_locked(kv, other, lock):
                 releasing = asyncio.create_task(lock.release())
                 await asyncio.sleep(0.01)
                 assert not releasing.done(), "the write still protects the hold"
@@ -430,7 +448,7 @@ def test_release_that_overtakes_the_end_of_a_write_waits_for_no_tick():
     run_client(program)
 
 
-def test_write_to_a_locked_key_waits_in_one_further_transaction():
+def test_write_to_a_locked_key_locks_its_fence_for_a_second_at_a_time():
     async def program(kv):
         caller, key = kv._caller, await key_for(kv, False)
         home, other = [(await kv.partition_of(k)).group for k in ("{l}", key)]
@@ -441,12 +459,10 @@ def test_write_to_a_locked_key_waits_in_one_further_transaction():
         await caller.command(caller.dispatcher.route(other), batch, PREPARED, None)
         async with kv.lock("{l}") as lock:
             writing = asyncio.create_task(kv.increment(key, holding=lock, timeout=10))
-            pending = []
-            for _ in range(2):
-                await asyncio.sleep(1)
-                pending.append({info.id for info in await kv.transactions()})
-            assert pending[0] == pending[1]
-            assert len(pending[0]) == 2
+            for _ in range(4):
+                await asyncio.sleep(0.6)
+                (fence,) = [one for one in await kv.transactions() if one.primary == other][:1]
+                assert fence.remaining <= 1
             assert await writing == 1
 
     run_client(program)

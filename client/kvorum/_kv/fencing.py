@@ -1,0 +1,144 @@
+"""The fences of one call: those of its `holding` argument, or else of the enclosing blocks.
+
+All kinds of writes use `Fencing` to select their fences and to interpret a node's rejection.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+
+from kvorum._core.results import VALIDATED
+from kvorum._core.routing import RoutingTable
+from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError
+from kvorum._io.caller import Caller
+from kvorum._kv.enclosing import Block, State, enclosing_blocks
+from kvorum._kv.fence import Fence, Holding, check_cluster, fences_of
+from kvorum_proto.command_pb2 import FENCE_LOST, Query
+from kvorum_proto.levels import FENCES_LEVEL, level_rejection
+from kvorum_proto.wire.rules import FENCE
+
+LOCK_SECONDS = 1.0
+"""How long a fenced write may lock keys at first, and so how long a crashed holder can delay its
+successor. The time doubles whenever it was too short.
+"""
+LEVEL_POLLS, LEVEL_POLL_SECONDS = 10, 0.1
+"""How long a client waits for the nodes to report a level that has just been raised."""
+
+_OPT_OUT = "; to write regardless of the lock, use 'with kvorum.unfenced():'"
+
+
+class Fencing:
+    """Explicit `fences`, and the `blocks` of any cluster. An instance is also a valid `holding`."""
+
+    __slots__ = ("blocks", "fences")
+
+    def __init__(self, fences: Sequence[Fence], blocks: Sequence[Block]) -> None:
+        self.fences = fences
+        self.blocks = blocks
+
+    def __iter__(self) -> Iterator[Fence]:
+        return iter(self.fences)
+
+    def by_group(self, caller: Caller, table: RoutingTable) -> dict[int, bytes]:
+        """Return `Submission.fences` for each group that has any now, or raise a known loss."""
+        fences = self.fences
+        if fences:
+            check_cluster(caller, fences)
+        for block in self.blocks:
+            fence = block.fence
+            if fence._cluster != caller.dispatcher.cluster_id:
+                continue
+            # In this order, because another thread may end the block, which resets `loss`.
+            reason, state = block.loss(), block.state
+            if state is State.ENDED:
+                continue
+            if reason or state is State.LOST:
+                raise fence._loss_error(
+                    reason or "it was lost in the block that started this task", _OPT_OUT
+                )
+            fences = (*fences, fence)
+        encoded: dict[int, bytes] = {}
+        for fence in fences:
+            group = fence._group or fence._locate(table)
+            encoded[group] = encoded.get(group, b"") + fence._encoded
+        return encoded
+
+    def require_sessions(self, caller: Caller) -> None:
+        """Call this before a write locks a fence in another partition."""
+        if not caller.dispatcher.has_sessions:
+            raise InvalidRequest(
+                "the key and the lock are in different partitions, so this write needs a client "
+                f"without sessions=False; alternatively, give both a common {{tag}}{self._remedy}"
+            )
+
+    async def require_level(self, caller: Caller, group: int, deadline: float) -> None:
+        """Raise `InvalidRequest` unless all nodes check fences. Those of release 0.8 do not."""
+        loop = asyncio.get_running_loop()
+        directory = caller.dispatcher.directory
+        query = Query()
+        query.validate.SetInParent()  # does nothing, but a changed level precedes its response
+        for _ in range(LEVEL_POLLS):
+            if directory.level < FENCES_LEVEL:
+                route = caller.dispatcher.route(group)
+                await caller.query(route, query, VALIDATED, deadline - loop.time())
+            if directory.level >= FENCES_LEVEL:
+                return
+            if deadline - loop.time() < 2 * LEVEL_POLL_SECONDS:
+                break
+            await asyncio.sleep(LEVEL_POLL_SECONDS)
+        action = "a write in the block of a lock" if self.blocks else "a write with holding"
+        raise InvalidRequest(level_rejection(action, FENCES_LEVEL, directory.level) + self._remedy)
+
+    async def outlast(self, caller: Caller, error: KvorumError, deadline: float) -> None:
+        """Return if a release has caused `error`, so that the write must be resent without that
+        fence. Otherwise raise the error for the application.
+        """
+        if error._rule == FENCE:
+            raise type(error)(
+                f"{error}; a fenced write needs permission to read its lock, so grant that to "
+                f"this user{self._remedy}"
+            ) from None
+        for fence in self.fences:
+            if (fence._key, fence._token) == error._fence:
+                raise fence._report_loss(caller) from None
+        for block in self.blocks:
+            fence = block.fence
+            if (fence._key, fence._token) == error._fence:
+                await _until_left(caller, block, deadline)
+                if block.state is State.ENDED:
+                    return
+                raise fence._report_loss(caller, _OPT_OUT) from None
+        raise error
+
+    @property
+    def _remedy(self) -> str:
+        return _OPT_OUT if self.blocks else ""
+
+
+async def _until_left(caller: Caller, block: Block, deadline: float) -> None:
+    # The block may belong to another thread's event loop, so this polls.
+    polls = 0
+    while block.state is State.LEAVING:
+        seconds = deadline - asyncio.get_running_loop().time()
+        if seconds <= 0:
+            raise DeadlineExceeded(
+                f"the write timed out during the release of {block.fence._name}; "
+                "nothing was written"
+            )
+        polls += 1
+        await caller.back_off(polls, seconds)
+
+
+def is_about_fence(error: BaseException) -> bool:
+    """Return whether `error` is one for `Fencing.outlast`."""
+    return isinstance(error, KvorumError) and (error._code == FENCE_LOST or error._rule == FENCE)
+
+
+def fencing_of(holding: Holding, *, by_default: bool = True) -> Fencing | None:
+    """Return the fences of a write, or None. Call this before the first `await`.
+
+    Without `by_default`, the enclosing blocks are ignored.
+    """
+    if holding is not None:
+        return holding if isinstance(holding, Fencing) else Fencing(fences_of(holding), ())
+    blocks = enclosing_blocks() if by_default else None
+    return Fencing((), blocks) if blocks else None
