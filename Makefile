@@ -55,8 +55,8 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
     security/test_tls.py)
 # These tests depend on the internals of asyncio and of the standard library.
 VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/test_closed_connections.py \
-  $(addprefix tests/integration/coordination/locks/test_,admission.py ambiguous_calls.py blocks.py contexts.py \
-    decorators.py executors.py release_in_block.py tokens.py) \
+  $(addprefix tests/integration/coordination/locks/test_,admission.py blocks.py contexts.py decorators.py \
+    generators.py rejected_uses.py tokens.py) \
   tests/integration/coordination/test_transaction_threads.py
 
 CORES     := $(shell getconf _NPROCESSORS_ONLN)
@@ -251,7 +251,7 @@ oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies t
 newest: ## Run the quick tests, and those that depend on Python's version, on NEWEST_PYTHON=python3.14
 	@$(MAKE) --no-print-directory test VENV=$(NEWEST_VENV) PYTHONS=$(NEWEST_PYTHON) MORE_TESTS="$(VERSION_TESTS)"
 	@$(NEWEST_VENV)/bin/pytest --numprocesses auto $(addprefix $(SCENARIOS)/locks/test_,contexts.py \
-	  periodic_jobs.py release_in_block.py targets.py) $(ARGS)
+	  fenced_blocks.py periodic_jobs.py targets.py) $(ARGS)
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing

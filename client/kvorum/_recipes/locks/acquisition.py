@@ -51,7 +51,7 @@ class Acquisition:
         deadlock = None
         if holds and lock._queue.excluded_by:
             deadlock = ownership.self_deadlock(holds, self._caller, lock._name)
-        if deadlock and timeout is None:
+        if deadlock and (timeout is None or lock._reentrant):
             raise InvalidRequest(deadlock)
         timer = WaitTimer(timeout, Locked, f"{lock._name} was held by others", deadlock)
         report = None

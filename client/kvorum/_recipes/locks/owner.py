@@ -21,18 +21,17 @@ class Owner:
         can_move: Whether the call is a `with` statement that can continue in another thread, while
             this thread runs unrelated code.
         helper_frame: For a statement in a `contextmanager` helper, the frame that has entered it.
-        in_async_generator: Whether the call is a `with` statement that the event loop ends if its
-            generator is abandoned.
+        async_generator: The frame of the async generator that runs the `with` statement, if any.
     """
 
     __slots__ = (
         "__weakref__",
         "_task",
+        "async_generator",
         "block",
         "blocks_loop",
         "can_move",
         "helper_frame",
-        "in_async_generator",
         "thread",
     )
 
@@ -44,7 +43,7 @@ class Owner:
         self.blocks_loop = is_blocking and task is not None
         self.can_move = False
         self.helper_frame: FrameType | None = None
-        self.in_async_generator = False
+        self.async_generator: FrameType | None = None
 
     def record(self, *, fences: bool) -> None:
         """Record an acquisition in the current context, before it starts."""
@@ -67,7 +66,7 @@ class Owner:
         return is_same_task and self.thread is caller.thread and self.is_recorded
 
     def end(self, *, is_lost: bool) -> None:
-        self.helper_frame = None
+        self.helper_frame = self.async_generator = None
         if self.block is not None:
             self.block.leave_context()
             self.block.end(is_lost=is_lost)

@@ -13,6 +13,7 @@ the acquisition, because a rejected release would leak the lock.
 """
 
 from kvorum._errors import InvalidRequest, LockLost
+from kvorum._recipes.locks import frames
 from kvorum._recipes.locks.hold import Hold, LockState
 from kvorum._recipes.locks.owner import Owner
 
@@ -139,14 +140,20 @@ def self_deadlock(holds: list[Hold], caller: Owner, name: str) -> str | None:
     """Return why `caller` would wait forever for one of `holds`, if that is certain."""
     for hold in holds:
         # Another thread can end an `acquire()`, or continue a generator.
-        if not hold.is_pinned or hold.owner.in_async_generator or not hold.contender.is_held:
+        if not (hold.is_pinned and hold.contender.is_held):
             continue
-        if hold.owner.is_same(caller):
+        if (generator := hold.owner.async_generator) is not None:
+            if frames.is_on_stack(generator):
+                return (
+                    f"this async generator waits for {name}, which it already holds; pass on the "
+                    "value after 'as', because reentrant=True works only in the task that entered"
+                )
+        elif hold.owner.is_same(caller):
             return (
                 f"this thread or task waits for {name}, which it already holds; pass on the value "
                 "after 'as' or, for nested calls, use kv.lock(..., reentrant=True)"
             )
-        if caller.blocks_loop and hold.owner.thread is caller.thread:
+        elif caller.blocks_loop and hold.owner.thread is caller.thread:
             return (
                 f"this call blocks its event loop while it waits for {name}, which the same thread "
                 "holds for another task; use kvorum.AsyncClient in async code"

@@ -159,11 +159,10 @@ async def test_reentrant_lock_can_be_reentered_through_another_object(kv: AsyncC
 
         async with lock() as outer, lock() as inner:
             assert inner.token == outer.token
-            await outer.release()
-            assert (outer.held, inner.held) == (False, True)
             with pytest.raises(Locked):
                 await asyncio.create_task(lock().acquire())
             assert await outer.acquire() == inner.token
+            await outer.release()
         assert (outer.held, inner.held) == (False, False)
         assert await kv.leases() == (), "no leases may remain"
 
@@ -239,7 +238,7 @@ async def test_lost_lock_cannot_be_reentered(kv: AsyncClient) -> None:
         (lease,) = await kv.leases()
         await kv.revoke_lease(lease.id)
         await lock.lost.wait()
-        with pytest.raises(LockLost, match="was lost since it was acquired"):
+        with pytest.raises(LockLost, match="release it first"):
             await lock.acquire()
         await lock.release()
         async with lock:

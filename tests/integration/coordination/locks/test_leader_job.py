@@ -175,3 +175,16 @@ async def test_stop_ends_a_blocking_leader_and_a_waiting_candidate(cluster, kv):
     stops[0].set()
     assert await leader is True
     assert (runs, await kv.election("job").leader()) == ([stops[0]], None)
+
+
+def test_blocking_job_is_fenced_in_the_calling_thread(blocking):
+    def lead(leadership):
+        runs.append(leadership.token)
+        if len(runs) == 1:
+            blocking.break_lock("fenced job", leadership.token)
+        return blocking.increment("fenced runs")
+
+    runs = []
+    assert blocking.run_as_leader("fenced job", lead) == 1
+    assert len(runs) == 2
+    assert blocking.increment("fenced runs") == 2

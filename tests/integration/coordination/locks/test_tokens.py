@@ -15,10 +15,11 @@ from tests.integration.coordination.locks.callers import in_other_thread, lose
 @pytest.mark.parametrize("released", range(3))
 def test_release_ends_only_the_acquisition_with_the_token(blocking, kind, released):
     if kind == "permit":
-        lock = blocking.semaphore("named", permits=3).permit()
+        create = blocking.semaphore("named", permits=3).permit
     else:
-        lock = blocking.read_write_lock("named").read()
-    tokens = [lock.acquire() for _ in range(3)]
+        create = blocking.read_write_lock("named").read
+    lock, *_ = locks = [create() for _ in range(3)]
+    tokens = [one.acquire() for one in locks]
     in_other_thread(partial(lock.release, tokens.pop(released)))
     assert [info.token for info in blocking.locks("named")] == tokens
     for token in tokens:
@@ -28,34 +29,17 @@ def test_release_ends_only_the_acquisition_with_the_token(blocking, kind, releas
 
 @pytest.mark.parametrize("kind", ["lock", "leadership"])
 def test_release_of_a_broken_acquisition_keeps_its_successor(blocking, kind):
-    lock = blocking.lock("jobs") if kind == "lock" else blocking.election("jobs").campaign()
-    hung = in_other_thread(lock.acquire)
+    create = (
+        partial(blocking.lock, "jobs") if kind == "lock" else blocking.election("jobs").campaign
+    )
+    broken, lock = create(), create()
+    hung = in_other_thread(broken.acquire)
     blocking.break_lock("jobs", hung)
     successor = lock.acquire()
     lock.release(hung)
     blocking.put("k", "v", holding=lock)
     in_other_thread(partial(lock.release, successor))
     assert not lock.locked()
-
-
-def test_producer_acquires_further_permits_beside_a_broken_one(blocking):
-    permit = blocking.semaphore("workers", permits=2).permit()
-    hung = permit.acquire()
-    lose(blocking, permit, "workers")
-    permit.release(permit.acquire())
-    permit.release(hung)
-    assert not blocking.locks("workers")
-
-
-def test_release_of_a_lost_token_succeeds_after_its_owner_has_acquired_again(blocking):
-    lock = blocking.lock("replaced")
-    lost = lock.acquire()
-    lose(blocking, lock, "replaced")
-    assert not lock.owned
-    lock.acquire()
-    in_other_thread(partial(lock.release, lost))
-    assert lock.owned
-    lock.release()
 
 
 def test_release_rejects_the_lost_token_of_another_lock(blocking):

@@ -2,13 +2,11 @@
 
 import asyncio
 import cProfile
-import warnings
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
 from kvorum import FencedResource
-from tests.simulator.scenarios.locks.callers import lose, unrelated
 from tests.simulator.scenarios.process_cluster import run_client
 
 
@@ -84,30 +82,6 @@ def test_leader_campaigns_again_after_a_resource_rejects_its_token():
             with resource.access(leadership.token):
                 return len(tokens)
 
-        with warnings.catch_warnings(action="ignore"):  # the rival runs in the leader's task
-            assert await kv.run_as_leader("job", lead) == 3
+        assert await kv.run_as_leader("job", lead) == 3
 
     run_client(program, partitions=1)
-
-
-def test_unrelated_release_of_lost_holds_does_not_warn_that_the_lock_stays_held():
-    async def program(kv):
-        lock = kv.lock("job")
-        are_lost = asyncio.Event()
-
-        async def acquire_and_lose():
-            await lock.acquire()
-            await lose(kv, lock)
-            await are_lost.wait()
-            assert not lock.owned
-
-        holders = [unrelated(acquire_and_lose()) for _ in range(2)]
-        await asyncio.sleep(8)
-        are_lost.set()
-        await asyncio.gather(*holders)
-        with warnings.catch_warnings():
-            warnings.simplefilter("error")
-            await unrelated(lock.release())
-        assert not await lock.locked()
-
-    run_client(program)

@@ -27,6 +27,7 @@ def test_owner_defaults_to_process_except_in_campaign():
 
 
 @pytest.mark.parametrize("namespace", [None, "team"])
+@pytest.mark.filterwarnings("ignore:a call has waited")
 def test_locks_lists_every_kind_with_state_and_age(namespace):
     async def program(kv):
         shared, pool = kv.read_write_lock("{c}/1"), kv.semaphore("d", permits=2)

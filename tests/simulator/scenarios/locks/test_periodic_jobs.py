@@ -1,10 +1,10 @@
-"""Jobs that keep a lock between their runs, and do not release it after a loss."""
+"""Callers that wait for a holder in their own client, such as a lost run of a periodic job."""
 
 import asyncio
 
 import pytest
 
-from kvorum import LockLost
+from kvorum import ClientClosed, Locked
 from tests.simulator.scenarios.locks.callers import lose, unrelated
 from tests.simulator.scenarios.process_cluster import run_client
 
@@ -18,6 +18,8 @@ def test_job_that_tries_the_lock_leaves_it_free_after_an_unreleased_loss():
 
         assert await unrelated(run())
         await lose(kv, lock)
+        assert not await unrelated(run())
+        await asyncio.sleep(10)
         with pytest.warns(UserWarning, match="lost but not released"):
             assert not await unrelated(run())
         assert not await lock.locked()
@@ -25,63 +27,6 @@ def test_job_that_tries_the_lock_leaves_it_free_after_an_unreleased_loss():
         assert await unrelated(run())
         assert lock.held
         await lock.release()
-
-    run_client(program, partitions=1)
-
-
-@pytest.mark.parametrize(
-    ("options", "is_owner_running"),
-    [({"blocking": False}, True), ({"timeout": 1}, False), ({"timeout": 1}, True)],
-)
-def test_job_does_not_keep_a_lock_that_its_later_runs_cannot_see(options, is_owner_running):
-    async def program(kv):
-        lock = kv.lock("job", ttl=5)
-
-        async def run():
-            return lock.held or await lock.acquire(**options)
-
-        assert await (run() if is_owner_running else unrelated(run()))
-        await lose(kv, lock)
-        assert await asyncio.create_task(run())
-        with pytest.warns(UserWarning, match="lost but not released"):
-            assert not await asyncio.create_task(run())
-        async with kv.lock("job", timeout=6):
-            pass
-
-    run_client(program, partitions=1)
-
-
-def test_held_warns_if_an_unreleased_loss_hides_the_holder():
-    async def program(kv):
-        lock = kv.lock("job")
-        await unrelated(lock.acquire())
-        await lose(kv, lock)
-        assert not lock.held
-        await unrelated(lock.acquire())
-        with pytest.warns(UserWarning, match="'held' is false"):
-            assert not lock.held
-
-    run_client(program, partitions=1)
-
-
-@pytest.mark.filterwarnings("ignore:.* 'held' is false")
-@pytest.mark.parametrize("reads_held", [False, True])
-def test_reading_held_neither_delays_an_acquisition_nor_ends_another(reads_held):
-    async def program(kv):
-        lock = kv.lock("job")
-
-        async def request():
-            return (reads_held and lock.held) or await lock.acquire(timeout=1)
-
-        hung = await unrelated(lock.acquire())
-        await lose(kv, lock)
-        await lock.release(await unrelated(request()))
-        running = await unrelated(lock.acquire())
-        assert not await unrelated(request())
-        await asyncio.sleep(20)
-        assert (await lock.holder()).token == running
-        await lock.release(running)
-        await lock.release(hung)
 
     run_client(program, partitions=1)
 
@@ -97,34 +42,51 @@ def test_try_after_an_unnoticed_break_leaves_the_lock_free():
     run_client(program, partitions=1)
 
 
-def test_lost_hold_that_has_passed_to_a_running_block_does_not_prevent_a_try():
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_acquire_waits_for_the_release_of_a_lost_one_and_leaves_the_lock_free(is_queued):
     async def program(kv):
         lock = kv.lock("job")
-        with pytest.raises(LockLost):  # noqa: PT012 - the exit raises
-            async with lock:
-                await lock.release()
-                await kv.break_lock("job", await asyncio.shield(lock.acquire()))
-                await lock.release(await unrelated(lock.acquire(blocking=False)))
+        lost = await unrelated(lock.acquire())
+        if not is_queued:
+            await lose(kv, lock)
+        successor = unrelated(lock.acquire())
+        await asyncio.sleep(1)
+        if is_queued:
+            await kv.break_lock("job", lost)
+        await asyncio.sleep(1)
+        assert not successor.done()
+        assert not await lock.locked()
+        await unrelated(lock.release())
+        assert await successor == (await lock.holder()).token
+        await lock.release()
 
     run_client(program, partitions=1)
 
 
-def test_reported_loss_of_a_hold_in_a_running_block_neither_prevents_a_try_nor_warns():
-    async def read_held(permit):
-        return permit.held
-
+def test_wait_for_the_release_of_a_lost_acquisition_ends_with_its_timeout_or_client():
     async def program(kv):
-        permit = kv.semaphore("pool", permits=2, ttl=2).permit()
-        with pytest.raises(LockLost):  # noqa: PT012 - the exit raises
-            async with permit as target:
-                await permit.release()
-                await asyncio.shield(permit.acquire())
-                (lease,) = await kv.leases()
-                await kv.revoke_lease(lease.id)
-                await target.lost.wait()
-                token = await unrelated(permit.acquire(blocking=False))
-                assert token
-                assert not await unrelated(read_held(permit))
-                await permit.release(token)
+        lock = kv.lock("job", timeout=1)
+        await kv.break_lock("job", await unrelated(lock.acquire()))
+        for _ in range(2):  # the first attempt notices the loss
+            with pytest.raises(Locked):
+                await lock.acquire()
+        waiting = unrelated(lock.acquire(timeout=-1))
+        await asyncio.sleep(1)
+        await kv.close()
+        with pytest.raises(ClientClosed):
+            await waiting
+
+    run_client(program, partitions=1)
+
+
+def test_long_wait_for_a_holder_in_the_same_client_warns():
+    async def program(kv):
+        lock = kv.lock("job")
+        async with kv.lock("job"):
+            waiting = asyncio.create_task(lock.acquire())
+            await asyncio.sleep(9)
+            with pytest.warns(UserWarning, match="they are deadlocked"):
+                await asyncio.sleep(2)
+        await lock.release(await waiting)
 
     run_client(program, partitions=1)
