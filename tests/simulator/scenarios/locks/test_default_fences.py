@@ -11,6 +11,7 @@ from kvorum._kv.enclosing import Block
 from kvorum._kv.fence import Fence
 from kvorum._kv.fencing import fencing_of
 from kvorum_proto import command_pb2 as wire
+from kvorum_server.config import Config
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import run_client, run_processes
 
@@ -253,7 +254,7 @@ def test_crash_during_a_write_delays_the_successor_by_about_a_second(name):
             assert loop.time() - started_at < 1.5
             writing.cancel()
 
-    run_processes(program, partitions=4)
+    run_processes(program, partitions=4, config=Config())  # the ticks pace the recovery
 
 
 def test_rejected_request_id_can_be_resent_without_the_fence():
