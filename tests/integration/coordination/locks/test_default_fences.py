@@ -118,4 +118,4 @@ async def test_fenced_writes_of_the_previous_client_work(tmp_path):
             env=os.environ | {"PYTHONPATH": python_path(modules)},
             check=True,
         )
-        assert [item.value async for item in kv.scan()] == [b"held"] * 16
+        assert [item.value async for item in kv.scan("a", "i")] == [b"held"] * 16
