@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import click
 
-from kvorum import AsyncClient, Counter, DeadlineExceeded, Unavailable
+from kvorum import AsyncClient, Counter, DeadlineExceeded, Fence, Unavailable
 from kvorum_cli.commands.kv import INT64
+from kvorum_cli.fences import holding_option
 from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
 from kvorum_cli.views.output import name_of, write_json, write_line, write_note
 
@@ -48,7 +49,8 @@ def get(name: str, striped: bool) -> None:
 @click.argument("name")
 @click.argument("number", type=INT64, default=1)
 @striped_option
-def add(name: str, number: int, striped: bool) -> None:
+@holding_option
+def add(name: str, number: int, striped: bool, holding: list[Fence] | None) -> None:
     """Add NUMBER (default 1) to a counter and print the new value.
 
     With --striped, the printed value may include concurrent additions by other clients.
@@ -56,9 +58,9 @@ def add(name: str, number: int, striped: bool) -> None:
 
     async def run(client: AsyncClient) -> int | None:
         if not striped:
-            return await client.increment(name_of(name), number)
+            return await client.increment(name_of(name), number, holding=holding)
         chosen = _counter(client, name, striped)
-        await chosen.add(number)
+        await chosen.add(number, holding=holding)
         try:
             return await chosen.get()
         # The addition succeeded. Reporting a failure would make the caller add again.
@@ -76,9 +78,10 @@ def add(name: str, number: int, striped: bool) -> None:
 @click.argument("name")
 @click.argument("number", type=INT64)
 @striped_option
-def set_number(name: str, number: int, striped: bool) -> None:
+@holding_option
+def set_number(name: str, number: int, striped: bool, holding: list[Fence] | None) -> None:
     """Set a counter to NUMBER."""
-    call(lambda client: _counter(client, name, striped).set(number), name)
+    call(lambda client: _counter(client, name, striped).set(number, holding=holding), name)
     _print(number)
 
 

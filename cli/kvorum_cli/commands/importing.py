@@ -22,7 +22,16 @@ from typing import IO
 
 import click
 
-from kvorum import AsyncClient, InvalidRequest, KvorumError, LeaseNotFound, PermissionDenied, Put
+from kvorum import (
+    AsyncClient,
+    Fence,
+    InvalidRequest,
+    KvorumError,
+    LeaseNotFound,
+    PermissionDenied,
+    Put,
+    unfenced,
+)
 from kvorum_cli.commands.env_files import has_env_name
 from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.commands.key_files import FORMATS, EntryReader, FileEntry
@@ -30,6 +39,7 @@ from kvorum_cli.commands.kv import quoted_key
 from kvorum_cli.commands.progress import Show, progress_bar
 from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
 from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import key_count, write_json, write_line
@@ -67,6 +77,7 @@ BATCH_BYTES_MAX = 4 << 20
 )
 @click.option("--drop-flags", is_flag=True, help="Import Consul's keys without their flags.")
 @click.option("--dry-run", is_flag=True, help="Check FILE and count existing keys; write nothing.")
+@holding_option
 def import_(
     file: str,
     strip_prefix: str,
@@ -76,6 +87,7 @@ def import_(
     leased: str | None,
     drop_flags: bool,
     dry_run: bool,
+    holding: list[Fence] | None,
 ) -> None:
     """Write the keys in FILE to the cluster.
 
@@ -108,7 +120,7 @@ def import_(
             if dry_run:
                 _report_dry_run(spool.count, call(lambda client: _count_existing(client, spool)))
             else:
-                _import(spool)
+                _import(spool, holding)
         except InputError as error:
             raise Stop(
                 Exit.USAGE, f"nothing was imported: {name}, line {error.line}: {error}"
@@ -208,7 +220,8 @@ async def _check_limits(client: AsyncClient, spool: Spool) -> None:
     for line, entry in sorted(extremes, key=itemgetter(0)):
         try:
             # A node validates both branches, but a txn without conditions never runs `otherwise`.
-            await client.txn(otherwise=[Put(entry.key, entry.value, ttl=entry.ttl)])
+            with unfenced():
+                await client.txn(otherwise=[Put(entry.key, entry.value, ttl=entry.ttl)])
         except InvalidRequest as error:
             raise InputError(
                 line,
@@ -240,7 +253,8 @@ def _report_dry_run(count: int, existing: int) -> None:
 
 
 class Writer:
-    def __init__(self, spool: Spool) -> None:
+    def __init__(self, spool: Spool, holding: list[Fence] | None) -> None:
+        self._holding = holding
         self._spool = spool
         self._leases: dict[str, int] = {}
         """The id of the lease that was granted for each label (`FileEntry.lease`)."""
@@ -280,8 +294,9 @@ class Writer:
 
     async def _put(self, client: AsyncClient, entry: FileEntry) -> None:
         lease = self._leases.get(entry.lease)
+        ttl = None if lease else entry.ttl
         try:
-            await client.put(entry.key, entry.value, lease=lease, ttl=None if lease else entry.ttl)
+            await client.put(entry.key, entry.value, lease=lease, ttl=ttl, holding=self._holding)
         except LeaseNotFound:
             self.expired += 1
         except (InvalidRequest, PermissionDenied) as error:
@@ -297,8 +312,8 @@ async def _finish_all(calls: Iterable[Awaitable[None]]) -> None:
             raise outcome
 
 
-def _import(spool: Spool) -> None:
-    writer = Writer(spool)
+def _import(spool: Spool, holding: list[Fence] | None) -> None:
+    writer = Writer(spool, holding)
     try:
         call(writer.run)
     except (Stop, KeyboardInterrupt) as error:

@@ -191,8 +191,8 @@ def delete(
 
     Up to 100,000 keys are deleted atomically, or 1,000 in several partitions or on a full disk. A
     larger range is deleted in batches, as is a range in several partitions whose atomic delete
-    fails; after an error, run the command again. With --holding, the delete is atomic or fails. The
-    command that restores the range is printed on standard error.
+    fails; after an error, run the command again. The command that restores the range is printed on
+    standard error.
 
     A missing KEY is exit code 1, but an empty range is not an error.
     """
@@ -218,7 +218,9 @@ def delete(
         deletion = call(lambda client: _delete_range(client, keys, holding, hint))
     except (Stop, KeyboardInterrupt) as error:
         # After these errors, keys may have been deleted.
-        if not isinstance(error, Stop) or error.code in (Exit.UNKNOWN_OUTCOME, Exit.INTERRUPTED):
+        code = error.code if isinstance(error, Stop) else Exit.INTERRUPTED
+        is_lost_between_batches = code == Exit.LOST and hint.is_inexact
+        if code in (Exit.UNKNOWN_OUTCOME, Exit.INTERRUPTED) or is_lost_between_batches:
             hint.show()
         raise
     if settings().json:
@@ -239,7 +241,9 @@ async def _delete_range(
     done = await delete_atomically(client, keys, holding)
     if done is None:  # nothing was deleted, for example because the range is too large
         hint.is_inexact = True
-        done = await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
+        done = await client.delete_range(
+            start=keys.start, end=keys.end, prefix=keys.prefix, holding=holding
+        )
         await hint.advance_to_history(client)
     elif done.revision and isinstance(hint.point, int):
         hint.point = done.revision - 1  # so that the revert keeps the writes since `prepare`

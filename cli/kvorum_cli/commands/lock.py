@@ -52,7 +52,7 @@ wait_children_option = click.option(
     examples="""
     kvorum lock nightly -- ./job.sh
     kvorum lock nightly --ttl 30s --timeout 5m -- make deploy
-    kvorum lock nightly -- sh -c './report | kvorum put report - --holding'
+    kvorum lock nightly -- sh -c './report | kvorum put report -'
     kvorum lock nightly --no-wait -- ./job.sh || echo "runs elsewhere, or failed"
     kvorum lock nightly -- sh -c 'echo "I hold token $KVORUM_FENCING_TOKEN"'
     """,
@@ -79,10 +79,11 @@ def lock(
     The exit code is then 7. COMMAND is also killed if it is suspended (Ctrl-Z) beyond --ttl.
     Detached daemons and processes of other users are not terminated.
 
-    A lock cannot stop a write that is in flight, or a paused machine that resumes. Therefore add
-    --holding to put, delete, cas, incr and txn. For other resources, COMMAND receives
-    KVORUM_FENCING_TOKEN, which increases with every holder. The resource should reject a token
-    smaller than the largest it has seen.
+    A lock cannot stop a write that is in flight, or a paused machine that resumes. Therefore the
+    writes of 'kvorum' in COMMAND are fenced: they exit with 7 once the lock is lost or released,
+    unless they have --no-holding. For other resources, COMMAND receives KVORUM_FENCING_TOKEN, which
+    increases with every holder. The resource should reject a token smaller than the largest it has
+    seen.
     """
     if not command:
         raise click.UsageError("the command is missing: kvorum lock NAME -- COMMAND")

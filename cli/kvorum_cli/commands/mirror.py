@@ -7,12 +7,15 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any
 
 import click
 
+from kvorum import Fence
 from kvorum_cli import settings as global_settings
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.fences import holding_option
 from kvorum_cli.mirror.progress import Display
 from kvorum_cli.mirror.runner import Runner, compare, connected
 from kvorum_cli.mirror.scope import Pair, Scope
@@ -90,7 +93,10 @@ def _side_options(function: Callable[..., None]) -> Callable[..., None]:
     help="Replace or delete keys that other clients have written to the destination.",
 )
 @_side_options
-def mirror(prefix: str | None, exclude: tuple[str, ...], **options: Any) -> None:
+@holding_option
+def mirror(
+    prefix: str | None, exclude: tuple[str, ...], holding: list[Fence] | None, **options: Any
+) -> None:
     """Copy keys to another cluster and follow their changes.
 
     SOURCE and DESTINATION are comma-separated endpoints: http://HOST:PORT or https://HOST:PORT for
@@ -111,6 +117,9 @@ def mirror(prefix: str | None, exclude: tuple[str, ...], **options: Any) -> None
             "reserved for internal use; change --prefix or --exclude"
         )
     source, destination = (_side_of(name, options) for name in SIDES)
+    if holding and destination.scheme:
+        raise click.UsageError("etcd's API cannot fence writes; give HOST:PORT, or omit --holding")
+    destination = replace(destination, holding=holding)
     for name in SECURITY_VARIABLES:  # they would send the credentials of one cluster to both
         os.environ.pop(name, None)
     if settings().plaintext:

@@ -17,10 +17,11 @@ from typing import TypeVar, get_args
 
 import click
 
-from kvorum import AsyncClient, DeadlineExceeded, Job, JobInfo, QueueCounts
+from kvorum import AsyncClient, DeadlineExceeded, Fence, Job, JobInfo, QueueCounts
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.fences import holding_option
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import released_after_failure, run_while_held
 from kvorum_cli.input_files import standard_output
@@ -75,7 +76,10 @@ def queue(context: click.Context) -> None:
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the job from a file, '-' for standard input.")
 @click.option("--delay", type=Seconds(zero=True), help="Deliver the job only after this time.")
-def push(name: str, value: str | None, file: str | None, delay: float | None) -> None:
+@holding_option
+def push(
+    name: str, value: str | None, file: str | None, delay: float | None, holding: list[Fence] | None
+) -> None:
     """Append a job to a queue and print its ID.
 
     If VALUE is '-', it is read from standard input.
@@ -86,7 +90,10 @@ def push(name: str, value: str | None, file: str | None, delay: float | None) ->
             "the job is missing: give its content as VALUE, with --file, or as '-' for standard "
             "input"
         )
-    job = call(lambda client: client.queue(name_of(name)).put(content, delay=delay or 0), name)
+    job = call(
+        lambda client: client.queue(name_of(name)).put(content, delay=delay or 0, holding=holding),
+        name,
+    )
     if settings().json:
         write_json({"job": job})
     else:
@@ -134,7 +141,7 @@ def pop(
 
     COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
     above 1 means that an earlier attempt failed. Every job is processed at least once. COMMAND runs
-    as with 'kvorum lock'.
+    as with 'kvorum lock', but the job fences only the writes with --holding.
     """
     if not command:
         standard_output("a command")  # fail before the job is taken
@@ -334,13 +341,14 @@ def _local_time(seconds: float) -> str:
 @queue.command(cls=Command, examples="kvorum queue remove mail 4711")
 @click.argument("name")
 @click.argument("job", type=JOB_ID)
-def remove(name: str, job: int) -> None:
+@holding_option
+def remove(name: str, job: int, holding: list[Fence] | None) -> None:
     """Delete the job with the ID JOB.
 
     If the job is running, its worker can no longer mark it as done. Exits with 1 if the queue has
     no such job.
     """
-    if not call(lambda client: client.queue(name_of(name)).remove(job), name):
+    if not call(lambda client: client.queue(name_of(name)).remove(job, holding=holding), name):
         raise Stop(Exit.NOT_FOUND, f"{as_typed(name)} has no job {job}; see 'kvorum queue list'")
     _report("removed", 1)
 
@@ -354,13 +362,14 @@ def remove(name: str, job: int) -> None:
 )
 @click.argument("name")
 @click.argument("job", type=JOB_ID, required=False)
-def retry(name: str, job: int | None) -> None:
+@holding_option
+def retry(name: str, job: int | None, holding: list[Fence] | None) -> None:
     """Return the failed jobs to a queue.
 
     With JOB, return only that job, or end its delay if it is delayed. Exits with 1 if JOB is
     neither failed nor delayed. The delivery count of a failed job is reset to 0.
     """
-    count = call(lambda client: client.queue(name_of(name)).retry(job), name)
+    count = call(lambda client: client.queue(name_of(name)).retry(job, holding=holding), name)
     if job is not None and not count:
         raise Stop(
             Exit.NOT_FOUND,
@@ -379,7 +388,8 @@ def retry(name: str, job: int | None) -> None:
 @click.argument("name")
 @state_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def clear(name: str, state: JobState | None, yes: bool) -> None:
+@holding_option
+def clear(name: str, state: JobState | None, yes: bool, holding: list[Fence] | None) -> None:
     """Delete the jobs of a queue, including running ones.
 
     Asks for confirmation, because 'kvorum revert' cannot bring jobs back.
@@ -387,7 +397,8 @@ def clear(name: str, state: JobState | None, yes: bool) -> None:
     if not yes:
         jobs = f"{state} jobs" if state else "jobs"
         confirm(f"Delete all {jobs} of {as_typed(name)}?")
-    _report("removed", call(lambda client: client.queue(name_of(name)).clear(state), name))
+    count = call(lambda client: client.queue(name_of(name)).clear(state, holding=holding), name)
+    _report("removed", count)
 
 
 def _report(action: str, count: int) -> None:

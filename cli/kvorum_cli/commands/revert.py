@@ -14,10 +14,11 @@ from typing import BinaryIO
 
 import click
 
-from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
+from kvorum import AsyncClient, Fence, PartlyReverted, Revert, RevertConflict
 from kvorum_cli.commands.kv import Point, optional_bytes
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import open_input
 from kvorum_cli.internals import revision_hint
 from kvorum_cli.internals.archive import is_archive
@@ -69,6 +70,7 @@ DIFF_LINES_MAX = 2000
 @click.option("--diff", is_flag=True, help="Show how the values will change.")
 @click.option("--dry-run", is_flag=True, help="List all keys that differ; write nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@holding_option
 def revert(
     key: str | None,
     prefix: str | None,
@@ -84,6 +86,7 @@ def revert(
     diff: bool,
     dry_run: bool,
     yes: bool,
+    holding: list[Fence] | None,
 ) -> None:
     """Return KEY, or a prefix, to an earlier state.
 
@@ -127,7 +130,7 @@ def revert(
         for word in call(lambda kv: _unmatched(kv, name, stem, patterns)):
             earlier = "" if only or exclude else ", now or in the earlier state"
             write_note(f"no key matches {escape(word)}{earlier}")
-    _carry_out(plan, skip_conflicts=skip_conflicts, diff=diff, dry_run=dry_run, yes=yes)
+    _carry_out(plan, holding, skip_conflicts=skip_conflicts, diff=diff, dry_run=dry_run, yes=yes)
 
 
 @contextmanager
@@ -156,7 +159,15 @@ def _backup_source(
             yield file
 
 
-def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool, yes: bool) -> None:
+def _carry_out(
+    plan: Revert,
+    holding: list[Fence] | None,
+    *,
+    skip_conflicts: bool,
+    diff: bool,
+    dry_run: bool,
+    yes: bool,
+) -> None:
     """Preview `plan`, confirm it, apply it and report the result."""
     recreated = len(plan.conflicts)
     will_fail = recreated > 0 and not skip_conflicts
@@ -172,7 +183,8 @@ def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool,
         write_note(f"warning: {warning}")
     if must_ask:
         confirm("Revert these keys?")
-    conflict = _apply(plan, skip_conflicts) if (plan.writes or will_fail) and not dry_run else None
+    must_apply = (plan.writes or will_fail) and not dry_run
+    conflict = _apply(plan, skip_conflicts, holding) if must_apply else None
     is_partial = isinstance(conflict, PartlyReverted)
     was_rejected = conflict is not None and not is_partial
     written = 0 if dry_run or was_rejected else plan.writes + recreated - len(plan.conflicts)
@@ -250,7 +262,9 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
     write(f"back to {plan.target}: {counts}, {steps}")
 
 
-def _apply(plan: Revert, skip_conflicts: bool) -> RevertConflict | None:
+def _apply(
+    plan: Revert, skip_conflicts: bool, holding: list[Fence] | None
+) -> RevertConflict | None:
     written = 0
 
     async def apply(client: AsyncClient) -> RevertConflict | None:
@@ -261,7 +275,9 @@ def _apply(plan: Revert, skip_conflicts: bool) -> RevertConflict | None:
 
         try:
             with progress_bar("reverting", in_bytes=False) as show:
-                await client.apply_revert(plan, skip_conflicts=skip_conflicts, progress=progress)
+                await client.apply_revert(
+                    plan, skip_conflicts=skip_conflicts, progress=progress, holding=holding
+                )
         except RevertConflict as conflict:
             return conflict
         return None

@@ -7,11 +7,12 @@ archive is in ``internals.archive``, so that the other commands start without it
 from collections.abc import Sequence
 from datetime import datetime
 
-from kvorum import AsyncClient, ClusterStatus, Lock
+from kvorum import AsyncClient, ClusterStatus, Fence, Lock
 from kvorum._archive.errors import ArchiveIOError, InvalidArchive
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
+from kvorum._kv.enclosing import Block
 from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END, prefix_end
 from kvorum._recipes.queues.info import JobState
@@ -32,6 +33,7 @@ __all__ = [
     "apply_txn",
     "before_prepared_deletes",
     "delete_atomically",
+    "fence_context",
     "has_expired",
     "prefix_end",
     "readable_point",
@@ -49,6 +51,14 @@ async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) ->
 async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
     timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
     return await snapshots.before_prepared_deletes(timeline, point)
+
+
+def fence_context(fence: Fence) -> None:
+    """If `fence` is exclusive, make it a default of all later writes in the current context."""
+    _, kind, name, holder = fence._key.split(b"\0")
+    if kind not in (b"queue", b"semaphore") and not holder.startswith(b"read/"):
+        # Only a node can detect the loss of another process's hold.
+        Block().start(fence, (kind, name), loss=lambda: None)
 
 
 def has_expired(lock: Lock) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
 import kvorum
+from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.mirror.side import Side
 from kvorum_cli.mirror.store import (
     PROGRESS_SECONDS,
@@ -98,13 +99,17 @@ class KvorumStore:
 
     async def put(self, entry: KeyState) -> int:
         with self._translating_errors():
-            put = await self._client.put(entry.key, entry.value or b"", lease=entry.lease or None)
+            put = await self._client.put(
+                entry.key, entry.value or b"", lease=entry.lease or None, holding=self._side.holding
+            )
         return put.revision
 
     async def write_if(self, expected: KeyState, entries: Sequence[KeyState]) -> int:
         with self._translating_errors():
             condition = self._client.value(expected.key) == expected.value
-            result = await self._client.txn(when=[condition], then=map(_operation_of, entries))
+            result = await self._client.txn(
+                when=[condition], then=map(_operation_of, entries), holding=self._side.holding
+            )
         return result.revision if result.succeeded else 0
 
     async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
@@ -172,6 +177,8 @@ class KvorumStore:
                     ) from None
                 case kvorum.LeaseNotFound():
                     raise LeaseMissing(line) from None
+                case kvorum.LeaseLost():
+                    raise Stop(Exit.LOST, line) from None
                 case kvorum.InvalidRequest():
                     raise Invalid(line) from None
             raise Rejected(line) from None

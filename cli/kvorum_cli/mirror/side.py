@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from kvorum import Fence
 from kvorum_proto.net.endpoints import parse_endpoint, split_address
 from kvorum_proto.net.tls import TlsFiles
 
@@ -23,6 +24,7 @@ class Side:
     tls: TlsFiles | None = None
     user: str | None = None
     password: str | None = field(default=None, repr=False)
+    holding: list[Fence] | None = None
 
     @property
     def login_options(self) -> str:

@@ -1,18 +1,25 @@
-"""``--holding`` in scripts, with one partition and with several."""
+"""Fenced writes in scripts, with one partition and with several."""
 
+import os
+import re
 import shlex
 from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from kvorum import Client
+from kvorum import Client, Lock
 from kvorum_cli.exits import Exit
 from kvorum_cli.fences import FENCES_VARIABLE
+from kvorum_cli.main import run
+from kvorum_proto.levels import FENCES_LEVEL
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
 from tests.kit.shell import KVORUM, Shell
 
 PROGRAM = (*KVORUM, "--timeout", str(WAIT_TIMEOUT_SECONDS))
+OPT_OUT = "pass --no-holding, or run 'unset KVORUM_FENCES'"
 BEFORE = {f"k{number}": "1" for number in range(8)}
 
 
@@ -28,57 +35,183 @@ def cluster(
 @pytest.fixture(autouse=True)
 def in_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv(FENCES_VARIABLE, raising=False)
+    monkeypatch.setenv(FENCES_VARIABLE, "")
+
+
+@pytest.fixture
+def kv(kvorum: Shell) -> Iterator[Client]:
+    with Client(kvorum.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
+        yield kv
+
+
+@contextmanager
+def inherited(lock: Lock) -> Iterator[None]:
+    """Hold `lock` during the block, and leave its fence in the environment."""
+    lock.acquire()  # `with` would also fence the commands, which run in this process
+    os.environ[FENCES_VARIABLE] = f"{os.environ[FENCES_VARIABLE]} {lock.fence}"
+    try:
+        yield
+    finally:
+        lock.release()
+
+
+def state_of(kv: Client) -> list[object]:
+    values = [(item.key, item.value) for item in kv.scan(prefix="k")]
+    jobs = [(job.value, job.state) for job in kv.queue("work").jobs()]
+    return [values, jobs, kv.counter("{striped}", mode="striped").get()]
+
+
+def prepare(kv: Client, line: str) -> list[str]:
+    """Write the state that the command `line` changes, and return its arguments."""
+    Path("all.txn").write_text("then\n" + "".join(f"put {key} 2\n" for key in BEFORE))
+    Path("keys.env").write_text("".join(f"{key}=2\n" for key in BEFORE))
+    kv.counter("{striped}", mode="striped").set(1)
+    kv.put("k0", "0")
+    kv.put_many(BEFORE)
+    revision = kv.get("k0").mod_revision
+    return line.format(job=kv.queue("work").put("job", delay=3600), revision=revision).split()
+
+
+WRITES = [
+    "put k0 2 --ttl 1h",
+    "delete k0",
+    "delete --prefix k",
+    "delete k0 --range-end k6",
+    "incr k1",
+    "cas k2 --expect 1 --set 2",
+    "txn --file all.txn",
+    "counter add k3",
+    "counter set k3 5",
+    "counter add {{striped}} --striped",
+    "counter set {{striped}} 5 --striped",
+    "queue push work other",
+    "queue remove work {job}",
+    "queue retry work {job}",
+    "queue clear work --yes",
+    "import keys.env",
+    "revert k0 --before {revision} --yes",
+]
+
+
+@pytest.mark.parametrize("line", WRITES)
+def test_write_applies_only_while_the_lock_is_held(kvorum: Shell, kv: Client, line: str) -> None:
+    def changes(*options: str, code: int = 0) -> bool:
+        arguments = prepare(kv, line)
+        before = state_of(kv)
+        outputs.append(kvorum(*arguments, *options, code=code))
+        return state_of(kv) != before
+
+    outputs: list[str] = []
+    with inherited(kv.lock("job", ttl=60)):
+        assert changes()
+        assert changes("--holding")
+    assert not changes("--holding", code=Exit.LOST)
+    assert "'job' is no longer held" in outputs[-1]
+    assert not changes(code=Exit.LOST)
+    assert re.search(f"'job' is no longer held.*{OPT_OUT}", outputs[-1])
+    assert changes("--no-holding")
+
+
+@pytest.mark.parametrize("options", [(), ("--holding",)])
+def test_delete_in_batches_is_fenced(kvorum: Shell, kv: Client, options: tuple[str, ...]) -> None:
+    keys = {f"many/{number}": "" for number in range(1500)}
+    kv.put_many(keys)
+    with inherited(kv.lock("job", ttl=60)):
+        kvorum("delete", "--prefix", "many/", *options)
+    assert kv.count(prefix="many/") == 0
+    kv.put_many(keys)
+    kvorum("delete", "--prefix", "many/", *options, code=Exit.LOST)
+    assert kv.count(prefix="many/") == len(keys)
 
 
 @pytest.mark.parametrize(
-    ("line", "after"),
+    ("lock_of", "default_code"),
     [
-        ("put k0 2 --ttl 1h", "21111111"),
-        ("delete k0", "1111111"),
-        ("delete --prefix k", ""),
-        ("delete k0 --range-end k6", "11"),
-        ("incr k1", "12111111"),
-        ("cas k2 --expect 1 --set 2", "11211111"),
-        ("txn --file all.txn", "22222222"),
+        (lambda kv: kv.election("job").campaign("me"), Exit.LOST),
+        (lambda kv: kv.read_write_lock("job").write(), Exit.LOST),
+        (lambda kv: kv.read_write_lock("job").read(), Exit.OK),
+        (lambda kv: kv.semaphore("job", permits=2).permit(), Exit.OK),
     ],
+    ids=["leadership", "write lock", "read lock", "permit"],
 )
-def test_write_applies_only_while_the_lock_is_held(
-    kvorum: Shell, monkeypatch: pytest.MonkeyPatch, line: str, after: str
+def test_only_exclusive_holds_fence_by_default(kvorum: Shell, kv: Client, lock_of, default_code):
+    with inherited(lock_of(kv)):
+        kvorum("put", "a", "1")
+    kvorum("put", "a", "1", code=default_code)
+    kvorum("put", "a", "1", "--holding", code=Exit.LOST)
+
+
+@pytest.mark.parametrize(
+    ("wrapper", "default_code"), [("lock", Exit.LOST), ("elect", Exit.LOST), ("queue pop", Exit.OK)]
+)
+def test_script_writes_under_the_hold_and_a_daemon_outlives_it(
+    kvorum: Shell, monkeypatch: pytest.MonkeyPatch, wrapper: str, default_code: int
 ) -> None:
-    Path("all.txn").write_text("then\n" + "".join(f"put {key} 2\n" for key in BEFORE))
-    with Client(kvorum.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
-        kv.put_many(BEFORE)
-        with kv.lock("job", ttl=60) as lock:
-            monkeypatch.setenv(FENCES_VARIABLE, str(lock.fence))
-            kvorum(*line.split(), "--holding")
-        assert b"".join(item.value for item in kv.scan(prefix="k")).decode() == after
-        kv.put_many(BEFORE)
-        assert "'job' is no longer held" in kvorum(*line.split(), "--holding", code=Exit.LOST)
-        assert [item.value for item in kv.scan(prefix="k")] == [b"1"] * len(BEFORE)
-
-
-@pytest.mark.parametrize("wrapper", ["lock", "elect", "queue pop"])
-def test_background_child_writes_under_the_hold(kvorum: Shell, wrapper: str) -> None:
     team = ("--namespace", "team")
     if wrapper == "queue pop":
         kvorum(*team, "queue", "push", "work", "job")
-    script = shlex.join([*PROGRAM, "put", "by", wrapper, "--holding"]) + " &"
+    put = shlex.join([*PROGRAM, "put", wrapper, "1"])
+    script = f'echo "${FENCES_VARIABLE}" > fences; {put} && {put} --holding &'
     options = ("--ttl", "1m", "--wait-children")
     kvorum(*team, *wrapper.split(), "work", *options, "--", "sh", "-c", script)
-    assert kvorum("get", "team/by") == f"{wrapper}\n"
+    assert kvorum.json("get", f"team/{wrapper}")["version"] == 2
+    monkeypatch.setenv(FENCES_VARIABLE, Path("fences").read_text())
+    kvorum("put", "late", "1", code=default_code)
+    kvorum("put", "late", "1", "--holding", code=Exit.LOST)
 
 
-def test_nested_write_needs_the_outer_lock(kvorum: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    write = ("lock", "inner", "--", *PROGRAM, "put", "--holding", "nested")
-    with Client(kvorum.endpoints) as kv, kv.lock("outer", ttl=60) as outer:
-        monkeypatch.setenv(FENCES_VARIABLE, str(outer.fence))
+def test_daemon_that_acquires_the_same_lock_again_may_write(kvorum: Shell, kv: Client) -> None:
+    with inherited(kv.lock("job", ttl=60)):
+        pass
+    kvorum("lock", "job", "--", *PROGRAM, "put", "a", "1")
+    assert kv.get("a")
+
+
+def test_lock_of_another_cluster_fences_only_that_cluster(
+    kvorum: Shell, kv: Client, tmp_path: Path
+) -> None:
+    with reusable_cluster(tmp_path, 1) as other, Client(other.endpoints) as there:
+        with inherited(there.lock("job", ttl=60)):
+            assert "acquire it there" in kvorum("put", "a", "1", "--holding", code=Exit.REFUSED)
+        kvorum("put", "copied/a", "1")
+        mirror = ["mirror", kvorum.endpoints, other.endpoints, "--prefix", "copied/", "--once"]
+        assert run(mirror) == Exit.LOST
+        assert OPT_OUT.encode() in kvorum.capture.readouterr().err
+        assert run([*mirror, "--holding"]) == Exit.LOST
+        assert there.get("copied/a") is None
+        assert run([*mirror, "--no-holding"]) == Exit.OK
+        assert there.get("copied/a")
+
+
+def test_fenced_write_at_the_previous_level_names_both_remedies(
+    kvorum: Shell, tmp_path: Path
+) -> None:
+    options = ["--initial-level", str(FENCES_LEVEL - 1)]
+    with reusable_cluster(tmp_path, 1, options=options) as old, Client(old.endpoints) as kv:
+        shell = replace(kvorum, endpoints=old.endpoints)
+        with inherited(kv.lock("job", ttl=60)):
+            error = shell("put", "a", "1", code=Exit.REFUSED)
+            shell("put", "a", "1", "--no-holding")
+    assert re.search(f"'kvorum cluster level {FENCES_LEVEL}'.*{OPT_OUT}", error)
+
+
+def test_nested_write_needs_the_outer_lock(kvorum: Shell, kv: Client) -> None:
+    write = ("lock", "inner", "--", *PROGRAM, "put", "nested")
+    with inherited(kv.lock("outer", ttl=60)):
         kvorum(*write, "held")
     kvorum(*write, "lost", code=Exit.LOST)
     assert kvorum("get", "nested") == "held\n"
 
 
-def test_holding_without_a_lock_is_rejected(kvorum: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "under 'kvorum lock'" in kvorum("put", "a", "1", "--holding", code=Exit.USAGE)
+def test_invalid_variable_rejects_only_fenced_writes(
+    kvorum: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv(FENCES_VARIABLE, "7")
+    assert OPT_OUT in kvorum("put", "a", "1", code=Exit.USAGE)
     assert "'7' is not a fence" in kvorum("put", "a", "1", "--holding", code=Exit.USAGE)
+    kvorum("put", "a", "2", "--no-holding")
+    assert kvorum("get", "a") == "2\n"
+
+
+def test_holding_without_a_lock_is_rejected(kvorum: Shell) -> None:
+    assert "under 'kvorum lock'" in kvorum("put", "a", "1", "--holding", code=Exit.USAGE)
