@@ -25,7 +25,7 @@ async def lifespan(app):
             while True:
                 instances = len(await kv.party("web").members())
                 summary = {"by": NAME, "instances": instances}
-                await kv.typed(JSON).put("report", summary, holding=leadership)
+                await kv.typed(JSON).put("report", summary)
                 await asyncio.sleep(10)
 
         job = tasks.create_task(kv.run_as_leader("reporter", report))

@@ -1,7 +1,9 @@
 """Wait for a lock, and report the waits that the caller's own process prolongs."""
 
 import asyncio
+from contextlib import nullcontext
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from kvorum._errors import InvalidRequest, Locked
@@ -32,14 +34,20 @@ class Acquisition:
         self._caller = caller
         self._is_block = is_block
 
-    async def attempt(self) -> Contender | None:
-        """Return the holder's contender, or None if the caller would have to wait."""
+    async def run(self, *, blocking: bool, timeout: Duration | None) -> Contender | None:
+        """Return the holder's contender, or None if it would have to wait but is not `blocking`."""
+        lock = self._lock
+        is_limited = not (self._is_block or lock._is_exclusive)
+        with ownership.only_acquire(lock._state, lock._name) if is_limited else nullcontext():
+            return await (self._wait(timeout) if blocking else self._try())
+
+    async def _try(self) -> Contender | None:
         if self._is_obstructed():
             return None
         contender = await self._join(begin=None)
         return contender if contender is not None and await self._keep(contender) else None
 
-    async def wait(self, timeout: Duration | None) -> Contender:
+    async def _wait(self, timeout: Duration | None) -> Contender:
         lock = self._lock
         waiting = lock._queue.prefix, current_owner()
         if waiting in self._client.waiting:
@@ -60,13 +68,13 @@ class Acquisition:
         self._client.waiting.add(waiting)
         try:
             async with timer:
-                return await self._wait(timer)
+                return await self._take_turn(timer)
         finally:
             self._client.waiting.discard(waiting)
             if report is not None:
                 report.cancel()
 
-    async def _wait(self, timer: WaitTimer) -> Contender:
+    async def _take_turn(self, timer: WaitTimer) -> Contender:
         lock = self._lock
         admission = lock._queue.admission(lock._ttl_ms)
         while True:
@@ -94,14 +102,14 @@ class Acquisition:
         that a stuck caller in this process does not block other processes.
         """
         lock = self._lock
-        if not lock._state.holds:
+        if not (lock._is_exclusive and lock._state.holds):
             return True
-        if lock._is_exclusive:  # earlier holds are lost, even if no renewal has shown that
-            for earlier in lock._state.holds:
-                if earlier.contender.token < contender.token:
-                    earlier.contender.lose()
-                else:  # the response to this caller was delayed
-                    contender.lose()
+        for (
+            other
+        ) in lock._state.holds:  # the earlier one is lost, even if no renewal has shown that
+            earlier = min(other.contender, contender, key=attrgetter("token"))
+            if earlier.is_held:
+                earlier.lose()
         try:
             if contender.is_held and not self._is_obstructed():
                 return True
@@ -114,13 +122,9 @@ class Acquisition:
     def _is_obstructed(self) -> bool:
         """Return whether another caller must first release its lost acquisition of the object."""
         lock = self._lock
-        rival = ownership.rival_of(
-            lock._state,
-            self._caller,
-            lock._name,
-            is_block=self._is_block,
-            is_exclusive=lock._is_exclusive,
-        )
+        if not lock._is_exclusive:
+            return False
+        rival = ownership.rival_of(lock._state, self._caller, lock._name, is_block=self._is_block)
         if rival is None:
             return False
         now = self._client.leases.now()

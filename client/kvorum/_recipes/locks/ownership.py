@@ -12,6 +12,9 @@ object's `acquire()`, because its exit cannot be identified either. An ambiguous
 the acquisition, because a rejected release would leak the lock.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from kvorum._errors import InvalidRequest, LockLost
 from kvorum._recipes.locks import frames
 from kvorum._recipes.locks.hold import Hold, LockState
@@ -27,20 +30,24 @@ def not_held(name: str) -> InvalidRequest:
 
 def released_by(holds: list[Hold], name: str) -> Hold:
     """Return the one of `holds` that `release` ends."""
-    hold = exited_by(holds, name)
-    if hold.guard is not None:  # the exit would then end the acquisition of another caller
-        raise _in_block(name)
-    return hold
+    # Not an entry, whose exit would then end the acquisition of another caller.
+    for hold in _callers(holds):
+        if hold.guard is None:
+            return hold
+    raise _in_block(name) if any(hold.guard for hold in holds) else not_held(name)
 
 
 def exited_by(holds: list[Hold], name: str) -> Hold:
     """Return the one of `holds` that an exit without a statement ends."""
-    # Re-entries end in reverse order. Without one, there is only one `acquire()`.
+    if entries := [hold for hold in holds if hold.guard is not None and not hold.is_block]:
+        return _callers(entries)[0]
+    return released_by(holds, name)  # as after `ExitStack.push`
+
+
+def _callers(holds: list[Hold]) -> list[Hold]:
+    """Return the holds in the caller's context, latest first, or else those of other callers."""
     own = [hold for hold in reversed(holds) if hold.owner.is_recorded]
-    for hold in own or holds:
-        if not hold.is_block:
-            return hold
-    raise _in_block(name) if holds else not_held(name)
+    return own or [hold for hold in holds if not hold.is_disowned]
 
 
 def _in_block(name: str) -> InvalidRequest:
@@ -50,30 +57,35 @@ def _in_block(name: str) -> InvalidRequest:
     )
 
 
-def rival_of(
-    state: LockState, caller: Owner, name: str, *, is_block: bool, is_exclusive: bool
-) -> Hold | None:
-    """Return the lost `acquire()` of another caller, which must be released before a new one.
-
-    Raise if later calls could not distinguish the new hold from an earlier one in another way.
-    """
+def rival_of(state: LockState, caller: Owner, name: str, *, is_block: bool) -> Hold | None:
+    """Return the lost `acquire()` of an exclusive lock that another caller must release first."""
     for hold in state.holds:
-        are_both_acquired = not is_block and not hold.is_block
-        if not is_exclusive:
-            if are_both_acquired:
-                raise InvalidRequest(
-                    f"this object has acquired {name} already, so a release would be ambiguous; "
-                    "call permit() or read() for each acquisition"
-                )
-        elif not hold.contender.is_held:
-            if hold.owner.is_same(caller):
-                raise LockLost(
-                    f"{name} was lost since this thread or task acquired it; release it first, "
-                    "even after a loss, or use a new Lock object for each acquisition"
-                )
-            if are_both_acquired:
-                return hold
+        if hold.is_disowned or hold.contender.is_held:
+            continue
+        if hold.owner.is_same(caller):
+            raise LockLost(
+                f"{name} was lost since this thread or task acquired it; release it first, even "
+                "after a loss, or use a new Lock object for each acquisition"
+            )
+        if not is_block and not hold.is_block:
+            return hold
     return None
+
+
+@contextmanager
+def only_acquire(state: LockState, name: str) -> Iterator[None]:
+    """Run the `acquire()` of a permit or read lock, where a second one would not wait for it."""
+    is_acquired = any(not (hold.is_block or hold.is_disowned) for hold in state.holds)
+    if is_acquired or state.is_acquiring:
+        raise InvalidRequest(
+            f"this object has acquired {name} already, so a release would be ambiguous; call "
+            "permit() or read() for each acquisition"
+        )
+    state.is_acquiring = True
+    try:
+        yield
+    finally:
+        state.is_acquiring = False
 
 
 # --- Rule 3 ---
@@ -91,7 +103,7 @@ def described(state: LockState) -> Hold | None:
     if hold := in_context(state):
         return hold
     # The caller may work for any holder, so it must learn of any loss.
-    holds = list(state.holds)
+    holds = [hold for hold in list(state.holds) if not hold.is_disowned]
     lost = [hold for hold in holds if not hold.contender.is_held]
     return next(iter(lost or holds), None)
 

@@ -122,3 +122,11 @@ def test_helper_reenters_its_lock(blocking):
 
     assert len(tokens()) == 1
     assert not blocking.locks("helped")
+
+
+def test_stack_that_closes_inside_a_block_of_the_same_object_ends_its_own_permit(blocking):
+    permit, stack = blocking.semaphore("closed inside", permits=2).permit(), ExitStack()
+    in_other_thread(lambda: stack.enter_context(permit))
+    with permit as held:
+        stack.close()
+        assert [info.token for info in blocking.locks("closed inside")] == [held.token]

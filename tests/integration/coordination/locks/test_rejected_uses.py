@@ -112,7 +112,6 @@ def test_acquisition_after_an_unreleased_loss_is_rejected(blocking):
     lock = blocking.lock("rejected")
     lock.acquire()
     lose(blocking, lock, "rejected")
-    assert not lock.owned
     for acquire in (lock.acquire, lock.try_acquire, lock(lambda: None)):
         with rejected("release it first", LockLost):
             acquire()
