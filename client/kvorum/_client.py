@@ -37,6 +37,7 @@ from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._io.relays import Relays
 from kvorum._io.tracing import SpanTarget, traced
 from kvorum._kv.browsing import BrowsingMethods
+from kvorum._kv.fence_locks import end_kept_locks
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
 from kvorum._operations import as_seconds
@@ -267,6 +268,7 @@ class AsyncClient(
             await kv.close()
         """
         self._caller.connections.check_loop()
+        end_kept_locks(self._caller)
         self._recipes.leases.close()
         try:
             await self._caller.connections.close()

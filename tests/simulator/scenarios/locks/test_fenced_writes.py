@@ -22,7 +22,7 @@ from kvorum import (
 from kvorum._core.results import DECIDED, PREPARED, PUT
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.fence import Fence
-from kvorum._kv.fence_locks import join_locks
+from kvorum._kv.fence_locks import SERIES_TRANSACTIONS_MIN, join_locks
 from kvorum._kv.fenced_write import fenced_write
 from kvorum._kv.fencing import fencing_of
 from kvorum_proto import command_pb2 as wire
@@ -466,3 +466,39 @@ def test_write_to_a_locked_key_locks_its_fence_for_a_second_at_a_time():
             assert await writing == 1
 
     run_client(program)
+
+
+@pytest.mark.parametrize("ending", ["release", "break", "close"])
+def test_long_series_shares_transactions_and_does_not_keep_the_lock(ending):
+    async def program(process):
+        loop = asyncio.get_running_loop()
+        async with process.client() as holder, process.client() as kv:
+            key, lock = await key_for(kv, False), holder.lock("{l}")
+            await lock.acquire()
+
+            fence = lock.fence
+
+            async def duration(writes):
+                started_at = loop.time()
+                for _ in range(writes):
+                    await kv.increment(key, holding=fence)
+                return loop.time() - started_at
+
+            await duration(1)
+            unshared = await duration(SERIES_TRANSACTIONS_MIN)
+            assert await duration(SERIES_TRANSACTIONS_MIN) < 0.75 * unshared
+            started_at = loop.time()
+            if ending == "break":
+                writing = asyncio.create_task(duration(10_000))
+                await holder.break_lock("{l}", token=lock.token)
+                count = await holder.increment(key, 0)
+                with pytest.raises(LockLost):
+                    await writing
+                assert await holder.increment(key, 0) == count
+            elif ending == "close":
+                await kv.close()
+            await lock.release()
+            assert not await lock.locked()
+            assert loop.time() - started_at < 0.5
+
+    run_processes(program, partitions=4)
