@@ -14,15 +14,17 @@ import time
 from concurrent.futures import wait
 from contextlib import contextmanager, suppress
 from contextvars import Context
-from itertools import count
 
 from kvorum import LeaseNotFound
 from kvorum._io.environment import Environment
 from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
 from kvorum_proto.runtime.clock import boot_time
+from tests.lock_model.idioms import FENCING_IDIOMS, STATEMENT_IDIOMS
 from tests.lock_model.model import PERMITS, Model
+from tests.lock_model.remedies import is_documented
 from tests.lock_model.runtimes import Tasks, Threads, resolved
 from tests.lock_model.violation import Violation, require
+from tests.lock_model.writing import keys_by_partition
 
 KINDS = ("lock", "reentrant", "permit", "read_write", "leadership", "job")
 TTL = 3000
@@ -31,33 +33,27 @@ PATIENCE = 30
 
 
 class Harness:
-    def __init__(self, cluster, operator, seed, patience):
+    def __init__(self, site, seed):
         self.random = random.Random(seed)
         self.kind = KINDS[seed // 2 % len(KINDS)]
         self.is_lock = self.kind != "job"
         self.is_async = bool(seed % 2)
         self.name = f"model-{seed}"
-        self.cluster = cluster
-        self.operator = operator
-        self.patience = patience
+        self.cluster = site.cluster
+        self.operator = site.operator
+        self.foreign = site.foreign
+        self.patience = site.patience
         self.log = [f"seed {seed}: {self.kind}, {'asyncio' if self.is_async else 'blocking'}"]
         self.model = Model(self.kind)
         self.sharing = self.random.choice((0, 0.7, 1, 1))
         self.shared = {}
-        self.key, self.other_key = self.random.sample(self.keys_by_partition(), 2)
+        self.keys = keys_by_partition(self.operator, self.name)
+        self.key, self.other_key = self.random.sample(self.keys, 2)
         """The key of the balance, and one in the other partition."""
         self.skipped_seconds = 0
         self.leaving = set()
         """The leases of waiters that are about to time out, which the model omits."""
         self.has_unlisted_waiter = False
-
-    def keys_by_partition(self):
-        """Return a key in the lock's partition, and a key in another."""
-        near = f"balance/{{{self.name}}}"
-        partition = self.operator.partition_of(near).token_first
-        keys = (f"balance/{self.name}/{number}" for number in count())
-        far = next(key for key in keys if self.operator.partition_of(key).token_first != partition)
-        return near, far
 
     @contextmanager
     def connected(self):
@@ -66,34 +62,40 @@ class Harness:
         class SkippingClient(IsolatedAsyncClient):
             _environment = Environment(clock=lambda: boot_time() + self.skipped_seconds)
 
-        self.revoke(self.leases())
         self.operator.put(self.key, "0")
         self.add_job()
+        self.foreign.count()  # starts its thread and connects
         threads = set(sys._current_frames())
         descriptors = count_descriptors()
-        client = SkippingClient(self.cluster.endpoints, timeout=PATIENCE)
-        self.requests = client._caller
-        self.kv = client if self.is_async else IsolatedClient(client)
+        clients = [SkippingClient(self.cluster.endpoints, timeout=PATIENCE) for _ in range(2)]
+        self.requests = clients[0]._caller
+        self.clients = [client if self.is_async else IsolatedClient(client) for client in clients]
+        self.kv = self.clients[0]
         self.runtime = Tasks() if self.is_async else Threads()
         try:
             yield
-            self.call(self.kv.close)
+            self.close_clients()
             if self.is_async:
                 self.until(lambda: len(asyncio.all_tasks(self.runtime.loop)) == 1, "a task remains")
         finally:
             for caller in self.model.callers:
                 caller.body.end()
-            self.call(self.kv.close)
+            self.close_clients()
             self.runtime.close()
         self.until(lambda: set(sys._current_frames()) <= threads, "a thread remains")
         self.until(lambda: count_descriptors() <= descriptors, "a descriptor remains")
 
+    def close_clients(self):
+        for client in self.clients:
+            self.call(client.close)
+
     def check_queue(self):
         """Wait for the effects of a step, and compare the callers and leases with the model."""
+        self.model.settle()
         holders = self.model.holders
         for caller in holders:
             wait([caller.body.entered, caller.done], self.patience, "FIRST_COMPLETED")
-        for caller in self.model.queue:
+        for caller in self.model.queue + self.model.obstructed:
             if caller.done.done():
                 caller.done.result()
             require(
@@ -117,6 +119,23 @@ class Harness:
             return self.shared.setdefault(mode, lock)
         return lock
 
+    def choose_unacquired(self, mode):
+        """Like `choose_lock`, for an `acquire()` that must be able to join the queue."""
+        lock = self.choose_lock(mode)
+        callers = self.model.lost if self.is_exclusive(mode) else self.model.callers
+        return self.new_lock(mode) if self.model.acquirer(lock, callers) else lock
+
+    def is_second_acquire(self, lock, mode):
+        """Return whether an `acquire()` must raise, because its release would be ambiguous."""
+        return not self.is_exclusive(mode) and bool(self.model.acquirer(lock, self.model.callers))
+
+    def is_race_of_acquires(self, idiom, lock, error):
+        """Return whether `error` rejects one of the concurrent `acquire()` calls of a permit."""
+        is_shared = self.kind == "permit" and lock in self.shared.values()
+        return (
+            is_shared and idiom not in STATEMENT_IDIOMS and is_documented(error, "second acquire")
+        )
+
     def new_lock(self, mode):
         match self.kind:
             case "permit":
@@ -124,10 +143,17 @@ class Harness:
             case "read_write":
                 return getattr(self.kv.read_write_lock(self.name, ttl=TTL), mode)()
             case "leadership":
-                return self.kv.election(self.name, ttl=TTL).campaign()
+                return self.kv.election(self.name, ttl=TTL, cancel_on_loss=False).campaign()
             case "job":
-                return self.kv.queue(self.name, ttl=TTL).take()
+                return self.kv.queue(self.name, ttl=TTL, retry_delay=0).take()
         return self.kv.lock(self.name, ttl=TTL, reentrant=self.kind == "reentrant")
+
+    def is_exclusive(self, mode):
+        return self.kind not in ("permit", "job") and mode == "write"
+
+    def is_fenced(self, caller):
+        """Return whether the lock fences the writes without `holding` in the body of `caller`."""
+        return caller.idiom in FENCING_IDIOMS and self.is_exclusive(caller.mode)
 
     def add_job(self):
         """Keep exactly one job in the queue, so that its consumers take turns as at a lock."""
@@ -162,9 +188,7 @@ class Harness:
         self.has_unlisted_waiter |= not caller.lease
 
     def revoke(self, leases):
-        for lease in leases:
-            with suppress(LeaseNotFound):
-                self.operator.revoke_lease(lease)
+        revoke(self.operator, leases)
 
     # --- Calls ---
 
@@ -196,10 +220,20 @@ class Harness:
         return future
 
     def until(self, condition, violation):
-        deadline = time.monotonic() + self.patience
-        while not condition():
-            require(time.monotonic() < deadline, violation)
-            threading.Event().wait(0.002)
+        until(condition, violation, self.patience)
+
+
+def until(condition, violation, patience):
+    deadline = time.monotonic() + patience
+    while not condition():
+        require(time.monotonic() < deadline, violation)
+        threading.Event().wait(0.002)
+
+
+def revoke(operator, leases):
+    for lease in leases:
+        with suppress(LeaseNotFound):
+            operator.revoke_lease(lease)
 
 
 def count_descriptors():

@@ -10,7 +10,7 @@ import functools
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 
-from tests.lock_model.properties import read_properties
+from tests.lock_model.properties import is_owned, read_properties
 
 
 def transparent(function):
@@ -58,6 +58,15 @@ class BlockingIdioms:
     def decorator(self, lock, body):
         lock(body)(lock)
 
+    def manager(self, lock, body):
+        @contextmanager
+        def locked():
+            with lock as entered:
+                yield entered
+
+        with locked() as entered:
+            body(entered)
+
     def explicit(self, lock, body):
         lock.acquire()
         try:
@@ -88,7 +97,7 @@ class BlockingIdioms:
             lock.acquire(timeout=600)
             body(lock)
         finally:
-            if lock.owned:
+            if is_owned(lock):
                 lock.release()
 
     def block_dependency(self, lock, body):
@@ -139,6 +148,15 @@ class AsyncIdioms:
     async def decorator(self, lock, body):
         await lock(body)(lock)
 
+    async def manager(self, lock, body):
+        @asynccontextmanager
+        async def locked():
+            async with lock as entered:
+                yield entered
+
+        async with locked() as entered:
+            await body(entered)
+
     async def explicit(self, lock, body):
         await lock.acquire()
         try:
@@ -172,7 +190,7 @@ class AsyncIdioms:
             await lock.acquire(timeout=600)
             await body(lock)
         finally:
-            if lock.owned:
+            if is_owned(lock):
                 await lock.release()
 
     async def block_dependency(self, lock, body):
@@ -208,11 +226,13 @@ class AsyncIdioms:
             await body(holding)
 
 
-JOB_IDIOMS = ("block", "target", "stack", "block_dependency", "stack_dependency")
+JOB_IDIOMS = ("block", "target", "manager", "stack", "block_dependency", "stack_dependency")
 BLOCK_IDIOMS = (*JOB_IDIOMS, "decorator")
 """The idioms that raise on exit if the lock was lost."""
-STATEMENT_IDIOMS = ("block", "target", "block_dependency", "decorator")
-"""The idioms whose hold an unrelated caller cannot release through the lock object."""
+STATEMENT_IDIOMS = ("block", "target", "manager", "block_dependency", "decorator")
+"""The idioms whose hold only an exit ends. The others count as an `acquire()`."""
+FENCING_IDIOMS = ("block", "target", "manager", "stack", "decorator")
+"""The idioms that enter the lock in the context of their body."""
 IDIOMS = (
     *BLOCK_IDIOMS,
     "explicit",

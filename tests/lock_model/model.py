@@ -1,13 +1,14 @@
 """The model of a wait queue.
 
-It knows neither the idiom of a caller nor whether it shares its lock object, so all must behave
-alike.
+All idioms must behave alike, whether or not they share a lock object, with one exception: an object
+has only one `acquire()` at a time.
 """
 
 from concurrent.futures import Future
 from contextvars import Context
 from dataclasses import dataclass
 
+from tests.lock_model.idioms import STATEMENT_IDIOMS
 from tests.lock_model.runtimes import Body
 
 PERMITS = 2
@@ -26,18 +27,20 @@ class Caller:
     lease: int = 0
     balance: int | None = None
     """The value that the caller has read under the lock."""
-    may_skip_release: bool = False
-    """Whether `owned` may have reported a loss, after which an `acquire` is not a re-entry."""
-    resumed_through: str | None = None
-    """How the caller last acquired the lock again after a release inside its block."""
+    is_disowned: bool = False
+    """Whether `owned` has reported its loss, so that no other caller waits for its release."""
 
     def __repr__(self):
         return f"caller {self.number}"
 
     @property
+    def is_statement(self):
+        return self.idiom in STATEMENT_IDIOMS
+
+    @property
     def is_owner(self):
         """Whether the body runs in the thread or task that acquired the lock."""
-        return not self.idiom.endswith("dependency") and self.resumed_through in (None, "direct")
+        return not self.idiom.endswith("dependency")
 
 
 @dataclass(eq=False)
@@ -62,6 +65,8 @@ class Model:
         """The callers that hold the lock or wait for it, in the order of their requests."""
         self.lost = []
         """The callers that are still in their bodies after losing the lock."""
+        self.obstructed = []
+        """The callers that wait outside the queue for the release of a lost `acquire()`."""
         self.helpers = []
         self.deposits = 0
 
@@ -69,6 +74,22 @@ class Model:
         if mode == "read":
             return all(caller.mode == "read" for caller in ahead)
         return len(ahead) < self.capacity
+
+    def acquirer(self, lock, callers):
+        """Return the one of `callers` that uses the `acquire()` of the object `lock`, or None."""
+        users = (caller for caller in callers if caller.lock is lock and not caller.is_statement)
+        return next((user for user in users if not user.is_disowned), None)
+
+    def obstacle(self, caller):
+        """Return the lost caller whose release `caller` must wait for, or None."""
+        return None if caller.is_statement else self.acquirer(caller.lock, self.lost)
+
+    def settle(self):
+        """Let each obstructed caller pass its turn, so that it does not block other processes."""
+        while caller := next(filter(self.obstacle, self.holders), None):
+            self.queue.remove(caller)
+            self.obstructed.append(caller)
+            caller.lease = 0
 
     @property
     def holders(self):
@@ -85,4 +106,4 @@ class Model:
 
     @property
     def callers(self):
-        return self.queue + self.lost
+        return self.queue + self.lost + self.obstructed

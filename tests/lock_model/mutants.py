@@ -1,145 +1,247 @@
-"""Bugs that the lock model must detect. Each function patches one into the client."""
+"""One-line bugs that the lock model must detect."""
 
+import inspect
+import textwrap
 from collections.abc import Callable
 from dataclasses import dataclass
+from types import CodeType
 
-import pytest
-
-from kvorum._recipes.locks import wait_queue
+from kvorum._kv import enclosing
+from kvorum._kv.fencing import Fencing
+from kvorum._recipes.locks import ownership, twins, wait_queue
+from kvorum._recipes.locks.acquisition import Acquisition
+from kvorum._recipes.locks.hold import LockState
 from kvorum._recipes.locks.lock import Lock
-from kvorum._recipes.locks.ownership import Ownership
+from kvorum._recipes.locks.owner import Owner
+from kvorum._recipes.methods import RecipeMethods
 from kvorum._transactions.methods import TransactionMethods
-
-
-def take_any_deletion_for_handover(patch):
-    """A waiter acquires the lock when the key ahead is deleted, even if that was a waiter's."""
-    original = wait_queue.until_handover
-
-    async def until_handover(*arguments):
-        await original(*arguments)
-        return True
-
-    patch.setattr(wait_queue, "until_handover", until_handover)
-
-
-def let_child_reenter(patch):
-    """A child task re-enters the reentrant lock of its parent."""
-
-    def own_under(self, prefix, caller, *, reentrant):
-        holds = self._holds.in_context(prefix) if reentrant else []
-        inherited = next((hold for hold in holds if hold.is_valid), None)
-        return original(self, prefix, caller, reentrant=reentrant) or inherited
-
-    original = Ownership.own_under
-    patch.setattr(Ownership, "own_under", own_under)
-
-
-def let_child_own(patch):
-    """`owned` is true in a child task."""
-    patch.setattr(Ownership, "own", Ownership._in_context)
-
-
-def lend_fence_to_everyone(patch):
-    """A caller without a hold writes with the fence of the current holder."""
-    patch.setattr(Ownership, "for_fence", Ownership.described)
-
-
-def ignore_holding_in_transaction(patch):
-    """A transaction commits without checking `holding`."""
-    patch.setattr(TransactionMethods, "_fences_or_loss", lambda self, holding: ((), None))
-
-
-def exit_newest_block(patch):
-    """An exit ends the object's newest block instead of its own."""
-    original = Lock._exit_block
-
-    def exit_block(self, block, error):
-        blocks = [hold.entered for hold in self._state.holds if hold.entered]
-        return original(self, blocks[-1] if blocks else block, error)
-
-    patch.setattr(Lock, "_exit_block", exit_block)
-
-
-def exit_without_reporting_loss(patch):
-    """A block whose lock was lost exits normally."""
-    original = Lock._exit_block
-
-    async def exit_block(self, block, error):
-        await original(self, block, error)
-
-    patch.setattr(Lock, "_exit_block", exit_block)
-
-
-def ignore_token_of_release(patch):
-    """`release(token)` checks that the token exists, but ends the oldest hold."""
-    original = Ownership.with_token
-
-    def with_token(self, token):
-        return original(self, token).lock.unreleased()[0]
-
-    patch.setattr(Ownership, "with_token", with_token)
-
-
-def release_oldest_if_ambiguous(patch):
-    """An ambiguous release warns, but ends the oldest hold immediately."""
-
-    async def release_one_of(self, candidates):
-        if len(candidates) > 1:
-            self._ownership.count_release(candidates)
-        if candidates:
-            await self._release(candidates[0])
-
-    patch.setattr(Lock, "_release_one_of", release_one_of)
-
-
-def free_lock_after_reentry(patch):
-    """The release of a re-entry frees the lock."""
-
-    async def leave(self, ended):
-        for hold in ended:
-            await hold.contender.leave()
-
-    patch.setattr(Lock, "_leave", leave)
-
-
-def let_bystander_release_block(patch):
-    """`release()` ends the hold of a `with` statement in an unrelated thread or task."""
-    original = Ownership.for_release
-
-    def for_release(self):
-        holds = self._lock.unreleased()
-        return holds if len(holds) == 1 else original(self)
-
-    patch.setattr(Ownership, "for_release", for_release)
+from tests.lock_model.program import Program
+from tests.lock_model.scripts.execution import Script
 
 
 @dataclass(frozen=True)
 class Mutant:
-    """A bug, and a seed whose program fails with `violation` because of it.
+    """A change of `old` to `new` in `function`, and a seed that then fails with `violation`.
 
-    A change to the steps changes all programs. `python -m tests.lock_model --only model --mutant
+    A change to the steps changes all programs and scripts. `python -m tests.lock_model --mutant
     NAME --minutes 1` then lists other seeds.
     """
 
-    plant: Callable[[pytest.MonkeyPatch], None]
+    name: str
+    function: Callable
+    old: str
+    new: str
+    kind: type[Program | Script]
     seed: int
     violation: str
 
-    @property
-    def name(self):
-        return self.plant.__name__
+    def plant(self, patch):
+        function = inspect.unwrap(self.function)
+        source = textwrap.dedent(inspect.getsource(function))
+        assert source.count(self.old) == 1, f"update the mutant {self.name}"
+        module = compile(source.replace(self.old, self.new), f"<mutant {self.name}>", "exec")
+        codes = [each for each in module.co_consts if isinstance(each, CodeType)]
+        (code,) = [each for each in codes if each.co_name == function.__name__]
+        patch.setattr(function, "__code__", code)
 
 
 MUTANTS = (
-    Mutant(take_any_deletion_for_handover, 2, "a caller enters out of turn"),
-    Mutant(let_child_reenter, 14, "a child re-enters the lock of its parent"),
-    Mutant(let_child_own, 0, "a child owns the lock of its parent"),
-    Mutant(lend_fence_to_everyone, 1, "a late helper can write"),
-    Mutant(ignore_holding_in_transaction, 0, "a lost holder can write"),
-    Mutant(exit_newest_block, 4, "a block does not report its loss"),
-    Mutant(exit_without_reporting_loss, 1, "a block does not report its loss"),
-    Mutant(ignore_token_of_release, 16, "a release ends the hold of another token"),
-    Mutant(release_oldest_if_ambiguous, 4, "an ambiguous release ends a hold"),
-    Mutant(free_lock_after_reentry, 3, "a held lock was freed"),
-    Mutant(let_bystander_release_block, 3, "a bystander releases a block"),
+    Mutant(
+        "take_any_deletion_for_handover",
+        wait_queue.until_handover,
+        "is_rewritten and event.key == ahead",
+        "True",
+        Program,
+        0,
+        "enters out of turn|a held lock was freed",
+    ),
+    Mutant(
+        "let_child_reenter",
+        Owner.is_same,
+        "is_same_task and self.thread is caller.thread and ",
+        "",
+        Script,
+        2,
+        "a held lock was freed",
+    ),
+    Mutant(
+        "let_child_own",
+        Lock.owned.fget,
+        " and hold.owner.is_same(Owner())",
+        "",
+        Program,
+        0,
+        "a child owns the lock of its parent",
+    ),
+    Mutant(
+        "lend_token_of_successor",
+        ownership.for_write,
+        "if state.is_reused",
+        "if False",
+        Script,
+        0,
+        "a caller gets the token of another",
+    ),
+    Mutant(
+        "ignore_holding_in_transaction",
+        TransactionMethods._fencing_or_loss,
+        "fencing_of(holding,",
+        "fencing_of(None,",
+        Script,
+        1,
+        "a caller gets the token of another",
+    ),
+    Mutant(
+        "exit_newest_block",
+        Lock._exit_block,
+        "hold = hold or ",
+        "hold = next(reversed(self._state.holds), None) or ",
+        Script,
+        2,
+        "a release fails with InvalidRequest",
+    ),
+    Mutant(
+        "exit_without_reporting_loss",
+        Lock._release,
+        "(reason := contender.loss())",
+        "(reason := None)",
+        Program,
+        1,
+        "a block does not report its loss",
+    ),
+    Mutant(
+        "ignore_token_of_release",
+        Lock._holds_with,
+        "hold.contender.token == token",
+        "True",
+        Script,
+        3,
+        "a release accepts an unknown token",
+    ),
+    Mutant(
+        "accept_second_acquire",
+        ownership.only_acquire,
+        "is_acquired or state.is_acquiring",
+        "False",
+        Script,
+        6,
+        "an object has two acquisitions",
+    ),
+    Mutant(
+        "free_lock_after_reentry",
+        Lock._release,
+        "if not contender.depth",
+        "if True",
+        Script,
+        2,
+        "a held lock was freed",
+    ),
+    Mutant(
+        "release_exit_stack",
+        ownership.released_by,
+        "hold.guard is None",
+        "not hold.is_block",
+        Script,
+        11,
+        "a release ends a hold that it does not refer to",
+    ),
+    Mutant(
+        "free_tasks_of_lost_block",
+        enclosing.Block.end,
+        "if is_lost and",
+        "if False and",
+        Script,
+        2,
+        "an unmarked write of a lost block succeeds",
+    ),
+    Mutant(
+        "reject_overtaken_write",
+        Fencing.outlast,
+        "await _until_left(caller, block, deadline)",
+        "pass",
+        Program,
+        1,
+        "an unmarked write fails with LockLost",
+    ),
+    Mutant(
+        "fence_only_with_innermost_lock",
+        enclosing.enclosing_blocks,
+        "blocks[scope.subject]",
+        "blocks[None]",
+        Program,
+        1,
+        "an unmarked write of a lost block succeeds",
+    ),
+    Mutant(
+        "reject_task_that_holds_anew",
+        enclosing.enclosing_blocks,
+        "blocks[scope.subject]",
+        "blocks[scope]",
+        Script,
+        9,
+        "an unmarked write fails with LockLost",
+    ),
+    Mutant(
+        "unfence_inner_lock",
+        enclosing.enclosing_blocks,
+        "blocks.clear()",
+        "return []",
+        Script,
+        9,
+        "an unmarked write of a lost block succeeds",
+    ),
+    Mutant(
+        "send_one_fence_per_partition",
+        Fencing.by_group,
+        'encoded.get(group, b"") + ',
+        "",
+        Program,
+        2,
+        "an unmarked write of a lost block succeeds",
+    ),
+    Mutant(
+        "fence_other_cluster",
+        Fencing.by_group,
+        "fence._cluster != caller.dispatcher.cluster_id",
+        "False",
+        Program,
+        2,
+        "a lock fences the writes to another cluster",
+    ),
+    Mutant(
+        "trust_hold_with_older_token",
+        Acquisition._keep,
+        "earlier.lose()",
+        "pass",
+        Script,
+        3,
+        "an object has two acquisitions",
+    ),
+    Mutant(
+        "reenter_detached_helper",
+        twins._check_helper,
+        "entering is not None",
+        "False",
+        Program,
+        38,
+        "unrelated code re-enters",
+    ),
+    Mutant(
+        "share_event_between_holders",
+        LockState.add,
+        "if is_taken",
+        "if False",
+        Script,
+        4,
+        "'lost' is wrongly False",
+    ),
+    Mutant(
+        "keep_deposed_leader_running",
+        RecipeMethods.election,
+        "not is_for_thread()",
+        "False",
+        Program,
+        1,
+        "a deposed leader is not cancelled",
+    ),
 )

@@ -11,3 +11,8 @@ def read_properties(lock):
             getattr(lock, name)
     lock.lost.is_set()
     repr(lock)
+
+
+def is_owned(lock):
+    """Return `owned`, which may warn needlessly if it is false."""
+    return lock.owned

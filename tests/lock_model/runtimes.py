@@ -30,7 +30,7 @@ async def _complete(function):
     return await resolved(function())
 
 
-def _run_without_loop(step, *arguments):
+def run_without_loop(step, *arguments):
     try:
         step(*arguments).send(None)
     except StopIteration as stop:
@@ -79,7 +79,7 @@ class Threads:
         return Body(inbox, inbox.put)
 
     def run(self, step):
-        return self._pool.submit(_run_without_loop, step)
+        return self._pool.submit(run_without_loop, step)
 
     def spawn(self, context, function):
         """Call `function` in a new thread with a copy of `context`, and return a future."""
@@ -87,7 +87,7 @@ class Threads:
 
         def run():
             try:
-                result.set_result(context.copy().run(_run_without_loop, _complete, function))
+                result.set_result(context.copy().run(run_without_loop, _complete, function))
             except Exception as error:  # noqa: BLE001 - the program checks it
                 result.set_exception(error)
 
@@ -95,7 +95,8 @@ class Threads:
         return result
 
     def enter(self, lock):
-        return ExitStack().enter_context(lock)
+        stack = ExitStack()
+        return stack.enter_context(lock), stack.close
 
     def transaction(self, kv, fill, holding):
         with kv.transaction(holding=holding) as transaction:
@@ -104,10 +105,18 @@ class Threads:
     def run_transaction(self, kv, fill, holding):
         kv.run_transaction(fill, holding=holding)
 
+    async def paused_transaction(self, kv, key, pause):
+        with kv.transaction() as transaction:
+            transaction.put(key, "")
+            await pause(None)
+
+    def nest(self, idiom, lock, step):
+        """Run `step` under `lock` in the current thread."""
+        getattr(self._idioms, idiom)(lock, lambda holding: run_without_loop(step, holding))
+
     def hold(self, idiom, lock, step):
         """Start a caller that runs `step` under `lock`, and return its future."""
-        function = getattr(self._idioms, idiom)
-        return self._pool.submit(function, lock, lambda holding: _run_without_loop(step, holding))
+        return self._pool.submit(self.nest, idiom, lock, step)
 
     def interrupt(self, idiom, lock, point):
         """Start a caller that gets a signal at `point`. Its result is whether that was reported."""
@@ -161,7 +170,8 @@ class Tasks:
         return self.run(run)
 
     async def enter(self, lock):
-        return await AsyncExitStack().enter_async_context(lock)
+        stack = AsyncExitStack()
+        return await stack.enter_async_context(lock), stack.aclose
 
     async def transaction(self, kv, fill, holding):
         async with kv.transaction(holding=holding) as transaction:
@@ -173,8 +183,16 @@ class Tasks:
 
         await kv.run_transaction(function, holding=holding)
 
+    async def paused_transaction(self, kv, key, pause):
+        async with kv.transaction() as transaction:
+            transaction.put(key, "")
+            await pause(None)
+
+    def nest(self, idiom, lock, step):
+        return getattr(self._idioms, idiom)(lock, step)
+
     def hold(self, idiom, lock, step):
-        return self.run(lambda: getattr(self._idioms, idiom)(lock, step))
+        return self.run(lambda: self.nest(idiom, lock, step))
 
     def interrupt(self, idiom, lock, point):
         """Start a caller that is cancelled after `point` iterations of the event loop."""

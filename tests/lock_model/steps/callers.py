@@ -1,5 +1,6 @@
 """Steps in which callers join or leave the wait queue."""
 
+from contextlib import contextmanager, suppress
 from functools import partial
 
 from kvorum import LeaseLost, LockLost
@@ -7,6 +8,7 @@ from tests.lock_model.harness import TTL
 from tests.lock_model.idioms import BLOCK_IDIOMS, IDIOMS, JOB_IDIOMS
 from tests.lock_model.model import Caller
 from tests.lock_model.properties import read_properties
+from tests.lock_model.remedies import rejected
 from tests.lock_model.runtimes import OwnError, resolved
 from tests.lock_model.violation import require
 
@@ -19,14 +21,62 @@ def start(harness):
     mode = harness.choose_mode()
     lock = harness.choose_lock(mode)
     body = harness.runtime.new_body()
-    done = harness.runtime.hold(idiom, lock, body.serve)
-    caller = Caller(len(harness.log), idiom, mode, lock, body, done)
+    caller = Caller(len(harness.log), idiom, mode, lock, body, None)
     harness.note(f"{caller}: {idiom}, {mode}, shared={lock in harness.shared.values()}")
-    harness.model.queue.append(caller)
-    harness.find_lease(caller)
+    if not caller.is_statement and harness.is_second_acquire(lock, mode):
+        body.end()
+        with rejected("second acquire", "an object has two acquisitions"):
+            harness.finished(harness.runtime.hold(idiom, lock, body.serve)).result()
+        return
+    if obstacle := harness.model.obstacle(caller):
+        notice_loss(harness, obstacle)  # otherwise the client decides whether `caller` joins
+    caller.done = harness.runtime.hold(idiom, lock, body.serve)
+    if obstacle:
+        harness.model.obstructed.append(caller)
+    else:
+        harness.model.queue.append(caller)
+        harness.find_lease(caller)
+
+
+def notice_loss(harness, caller):
+    async def write(holding):
+        with suppress(LeaseLost):
+            await resolved(harness.kv.put(harness.key, "-1000", holding=holding))
+
+    harness.call_in(caller, write)
 
 
 def finish(harness, caller):
+    with clearing_obstacle(harness, caller):
+        leave(harness, caller)
+
+
+@contextmanager
+def clearing_obstacle(harness, caller):
+    """Let the callers that wait for the release of `caller` join the queue after the block."""
+    model = harness.model
+
+    def obstructed():
+        return [each for each in model.obstructed if model.obstacle(each) is caller]
+
+    # Several callers join in an unknown order, so they get the queue to themselves.
+    while len(obstructed()) > 1 and model.queue:
+        leave(harness, model.holders[0])
+        harness.check_queue()
+    joining = obstructed()
+    yield
+    model.obstructed = [each for each in model.obstructed if each not in joining]
+    if len(joining) == 1:
+        model.queue += joining
+        harness.find_lease(joining[0])
+        return
+    for each in joining:
+        each.body.end()
+    for each in joining:
+        harness.finished(each.done).result()
+
+
+def leave(harness, caller):
     model = harness.model
     own = harness.random.choice((None, None, OwnError()))
     is_lost = caller in model.lost
@@ -89,18 +139,26 @@ def try_briefly(harness):
             await resolved(lock.release())
         return token
 
-    is_free = harness.model.admits(mode, harness.model.queue)
+    if harness.is_second_acquire(lock, mode):
+        with rejected("second acquire", "an object has two acquisitions"):
+            harness.call(attempt)
+        return
+    model = harness.model
+    is_free = model.admits(mode, model.queue) and not model.acquirer(lock, model.lost)
     require(bool(harness.call(attempt)) == is_free, "a try has the wrong result")
 
 
 def cancel(harness, caller):
     caller.done.cancel()
-    harness.model.queue.remove(caller)
+    model = harness.model
+    (model.queue if caller in model.queue else model.obstructed).remove(caller)
 
 
 def time_out_ahead(harness):
     """Start a caller behind a waiter that then times out, which must not count as a handover."""
-    lock = harness.choose_lock("write")
+    lock = harness.choose_unacquired("write")
+    if not harness.is_exclusive("write"):  # the next caller could make a second `acquire()`
+        lock = harness.new_lock("write")
     waiting = harness.runtime.run(lambda: resolved(lock.acquire(timeout=WAIT_SECONDS)))
     harness.until(lambda: waiting.done() or harness.unknown_leases(), "a call hangs")
     harness.leaving = harness.unknown_leases()

@@ -3,6 +3,7 @@
 import asyncio
 from concurrent.futures import wait
 from contextlib import contextmanager, suppress
+from itertools import repeat
 
 from kvorum import DeadlineExceeded, Unavailable
 from tests.lock_model.harness import PATIENCE, TTL
@@ -61,6 +62,15 @@ def abandon_loop(harness):
     harness.runtime = Tasks()
     harness.model.queue.clear()
     harness.model.lost.clear()
+    harness.model.obstructed.clear()
+
+
+async def await_renewal(harness, lock):
+    """Return when a renewal has found that the lease of `lock` is revoked."""
+    waiting = asyncio.create_task(lock.lost.wait())
+    await asyncio.sleep(0)
+    harness.skipped_seconds += TTL / 2  # the renewal is due
+    await waiting
 
 
 def hold_across_loops(harness):
@@ -72,10 +82,7 @@ def hold_across_loops(harness):
             await asyncio.wait_for(lock.lost.wait(), 0.001)
 
     async def lose():
-        waiting = asyncio.create_task(lock.lost.wait())
-        await asyncio.sleep(0)
-        harness.skipped_seconds += TTL / 2  # the renewal is due
-        await waiting
+        await await_renewal(harness, lock)
         await lock.release()
 
     harness.call(acquire)
@@ -93,16 +100,16 @@ def outage(harness):
     node.pause()
     try:
         idioms = harness.random.choices(JOB_IDIOMS, k=OUTAGE_CALLERS)
-        calls = [
-            harness.runtime.hold(idiom, harness.choose_lock("write"), resolved) for idiom in idioms
-        ]
+        locks = [harness.choose_unacquired("write") for _ in idioms]
+        calls = list(map(harness.runtime.hold, idioms, locks, repeat(resolved)))
         require(not wait(calls, harness.patience).not_done, "an outage outlasts the deadline")
     finally:
         harness.requests.timeout = PATIENCE
         node.resume()
-    for call in calls:
+    for idiom, lock, call in zip(idioms, locks, calls, strict=True):
         error = call.exception()
-        require(isinstance(error, OUTAGES), f"an outage raises {type(error).__name__}")
+        is_expected = isinstance(error, OUTAGES) or harness.is_race_of_acquires(idiom, lock, error)
+        require(is_expected, f"an outage raises {type(error).__name__}")
     # The node now applies the requests that timed out. Their leases would expire.
     harness.flush()
     harness.call(lambda: harness.kv.increment(harness.key, 0))

@@ -1,46 +1,34 @@
 """Steps in which one thread or task releases a lock that another has acquired."""
 
-import warnings
-from contextlib import contextmanager, nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
 
-from kvorum import InvalidRequest
-from tests.lock_model.idioms import STATEMENT_IDIOMS
+from tests.lock_model.remedies import rejected
 from tests.lock_model.runtimes import resolved
-from tests.lock_model.violation import Violation, require
-
-
-@contextmanager
-def rejected(violation):
-    try:
-        yield
-    except InvalidRequest:
-        return
-    raise Violation(violation)
-
-
-@contextmanager
-def warned(harness):
-    with warnings.catch_warnings(record=True) as caught:
-        yield
-    is_warned = any(harness.name in str(warning.message) for warning in caught)
-    require(is_warned, "an ambiguous release does not warn")
+from tests.lock_model.violation import require
 
 
 def acquire_all(harness):
-    """Acquire one object in separate threads or tasks, twice if it admits several holders.
+    """Acquire the lock in separate threads or tasks, twice if it admits several holders.
 
-    Return its mode, the object, and the fences by token.
+    Return its mode, and the objects and fences by token.
     """
     mode = harness.choose_mode()
     lock = harness.choose_lock(mode)
+    locks, fences = {}, {}
 
-    async def acquire():
-        return await resolved(lock.acquire()), lock.fence
+    async def acquire(lock):
+        token = await resolved(lock.acquire())
+        locks[token], fences[token] = lock, lock.fence
 
-    count = 2 if mode == "read" else harness.model.capacity
-    return mode, lock, dict(harness.call_unrelated(acquire) for _ in range(count))
+    harness.call_unrelated(partial(acquire, lock))
+    if not harness.is_exclusive(mode):
+        with rejected("second acquire", "an object has two acquisitions"):
+            harness.call_unrelated(lock.acquire)
+        harness.call_unrelated(partial(acquire, harness.new_lock(mode)))
+    return mode, locks, fences
 
 
 def require_holders(harness, fences, violation):
@@ -50,9 +38,9 @@ def require_holders(harness, fences, violation):
 
 
 def release_by_token(harness):
-    mode, lock, fences = acquire_all(harness)
-    with rejected("a release accepts an unknown token"):
-        harness.call_unrelated(partial(lock.release, max(fences) + 1))
+    mode, locks, fences = acquire_all(harness)
+    with rejected("unknown token", "a release accepts an unknown token"):
+        harness.call_unrelated(partial(locks[min(fences)].release, max(fences) + 1))
     for token in harness.random.sample(list(fences), len(fences)):
         if harness.random.random() < 0.3:
             harness.operator.break_lock(harness.name, token)
@@ -62,23 +50,41 @@ def release_by_token(harness):
 
 
 def release_without_token(harness):
-    _, lock, fences = acquire_all(harness)
-    if len(fences) > 1:
-        # Either holder may have released, and the other one may still be running.
-        with warned(harness):
-            harness.call_unrelated(lock.release)
-        require_holders(harness, fences, "an ambiguous release ends a hold")
-    with warnings.catch_warnings(action="ignore") if len(fences) > 1 else nullcontext():
-        harness.call_unrelated(lock.release)
-    require_holders(harness, {}, "a hold outlasts its release")
+    _, locks, fences = acquire_all(harness)
+    for token in harness.random.sample(list(fences), len(fences)):
+        harness.call_unrelated(locks[token].release)
+        del fences[token]
+        require_holders(harness, fences, "a release ends the hold of another object")
 
 
 def release_entered(harness):
-    """Release the hold of an exit stack, through the object or through the target."""
+    """Try to release the hold of an exit stack, and then close the stack elsewhere."""
     lock = harness.choose_lock(harness.choose_mode())
-    target = harness.call_unrelated(partial(harness.runtime.enter, lock))
-    harness.call_unrelated(harness.random.choice((lock, target)).release)
+    target, close = harness.call_unrelated(partial(harness.runtime.enter, lock))
+    with rejected("release of a block", "a release ends the hold of an exit stack"):
+        harness.call_unrelated(harness.random.choice((lock, target)).release)
+    harness.call_unrelated(close)
     require_holders(harness, {}, "a hold outlasts its release")
+
+
+def enter_helper_in_pool(harness):
+    """Enter a `contextmanager` helper in a pool's thread, which then runs unrelated code."""
+    lock = harness.choose_lock("write")
+
+    @contextmanager
+    def helper():
+        with lock:
+            yield
+
+    manager = helper()
+    with ThreadPoolExecutor(1) as pool:
+        harness.finished(pool.submit(manager.__enter__)).result()
+        try:
+            unrelated = pool.submit(harness.choose_lock("write")(lambda: None))
+            with rejected("re-entry", "unrelated code re-enters the lock of a helper"):
+                harness.finished(unrelated).result()
+        finally:
+            manager.__exit__(None, None, None)
 
 
 def release_after_break(harness):
@@ -90,19 +96,20 @@ def release_after_break(harness):
         return call(lambda: Context().run(function))
 
     harness.operator.break_lock(harness.name, unrelated(lock.acquire))
-    token = unrelated(lock.acquire)
-    with warned(harness):
-        unrelated(lock.release)
-    # Either holder may have released, and the other one may still be running.
-    require(harness.operator.lock(harness.name).locked(), "a held lock was freed")
-    require(unrelated(lambda: lock.token) != token, "a caller gets the token of another")
+    successor = harness.runtime.spawn(Context(), lock.acquire)
+    # A release could otherwise end the successor's hold, while it is still running.
+    require(not unrelated(lock.try_acquire), "an object has two acquisitions")
     require(not unrelated(lambda: lock.held), "a lost holder sees the lock as held")
-    with warnings.catch_warnings(action="ignore"):
-        unrelated(lock.release)
+    require(not successor.done(), "an object has two acquisitions")
+    unrelated(lock.release)
+    token = harness.finished(successor).result()
+    require(harness.tokens().keys() == {token}, "a held lock was freed")
+    with rejected("reused object", "a caller gets the token of another"):
+        unrelated(lambda: lock.token)
+    unrelated(lock.release)
 
 
 def release_foreign_block(harness, caller):
-    users = [user for user in harness.model.callers if user.lock is caller.lock]
-    if all(user.idiom in STATEMENT_IDIOMS and not user.resumed_through for user in users):
-        with rejected("a bystander releases a block"):
+    if not harness.model.acquirer(caller.lock, harness.model.callers):
+        with rejected("release of a block", "a bystander releases a block"):
             harness.call_unrelated(caller.lock.release)

@@ -1,16 +1,16 @@
 """Steps in which a holder, or its child, uses the lock."""
 
 import asyncio
-from contextlib import suppress
 from contextvars import copy_context
 
-from kvorum import LeaseLost, LockLost
-from tests.lock_model.properties import read_properties
+from kvorum import LockLost
+from tests.lock_model.idioms import BLOCK_IDIOMS, FENCING_IDIOMS
+from tests.lock_model.properties import is_owned, read_properties
+from tests.lock_model.remedies import is_documented, rejected
 from tests.lock_model.runtimes import resolved
+from tests.lock_model.steps.callers import clearing_obstacle, notice_loss
 from tests.lock_model.violation import require
 
-RESUMABLE = ("block", "target", "stack", "decorator")
-"""The idioms whose bodies may release the lock and acquire it again."""
 WRAPPERS = {
     "direct": resolved,
     "wait_for": lambda call: asyncio.wait_for(call, 600),
@@ -36,8 +36,13 @@ def read_in_body(harness, caller):
     async def read(_):
         read_properties(caller.lock)
 
-    caller.may_skip_release |= caller in harness.model.lost
-    harness.call_in(caller, read)
+    if caller in harness.model.lost and caller.is_owner and caller.idiom not in BLOCK_IDIOMS:
+        notice_loss(harness, caller)
+        with clearing_obstacle(harness, caller):
+            harness.call_in(caller, read)
+            caller.is_disowned = True
+    else:
+        harness.call_in(caller, read)
 
 
 def inspect_target(harness, caller):
@@ -53,7 +58,7 @@ def inspect_target(harness, caller):
 def inspect_in_child(harness, caller):
     """Use the lock in a thread or task with a copy of the holder's context."""
     lock = caller.lock
-    inner = harness.choose_lock(caller.mode)
+    inner = harness.choose_unacquired(caller.mode)
     is_free = harness.model.admits(caller.mode, harness.model.queue)
 
     async def identify(_):
@@ -61,7 +66,7 @@ def inspect_in_child(harness, caller):
 
     async def check():
         require(lock.held and lock.token == token, "a child gets the token of another")
-        require(not lock.owned, "a child owns the lock of its parent")
+        require(not is_owned(lock), "a child owns the lock of its parent")
         acquired = await resolved(inner.acquire(blocking=False))
         require(acquired != token, "a child re-enters the lock of its parent")
         require(bool(acquired) == is_free, "a try has the wrong result")
@@ -73,39 +78,46 @@ def inspect_in_child(harness, caller):
 
 
 def reenter(harness, caller):
-    inner = harness.choose_lock(caller.mode)
+    inner = harness.choose_unacquired(caller.mode)
+    idiom = harness.random.choice(("explicit", "by_token", *FENCING_IDIOMS))
+    harness.note(idiom)
+    tokens = []
+
+    async def identify(lock):
+        tokens.append(lock.token)
 
     async def enter_again(outer):
-        token = outer.token
-        require(await resolved(inner.acquire()) == token, "a re-entry has another token")
-        await resolved(inner.release())
+        await identify(outer)
+        await resolved(harness.runtime.nest(idiom, inner, identify))
 
-    done = harness.finished(caller.body.run(enter_again))
-    if not (caller in harness.model.lost and isinstance(done.exception(), LockLost)):
-        done.result()
+    is_lost = caller in harness.model.lost
+    if is_lost and not caller.is_statement:  # it would be a new acquisition, as in the scripts
+        return
+    error = harness.finished(caller.body.run(enter_again)).exception()
+    if not caller.is_statement:
+        require(is_documented(error, "re-entry"), "an acquire() is re-entered")
+    elif not (is_lost and isinstance(error, LockLost)):
+        require(error is None, f"a re-entry fails with {type(error).__name__}")
+        require(tokens[0] == tokens[1], "a re-entry has another token")
+
+
+def wait_for_own_block(harness, caller):
+    inner = harness.choose_unacquired(harness.choose_mode())
+    idiom = harness.random.choice(("explicit", *FENCING_IDIOMS))
+    with rejected("nested block", "a block enters its own lock"):
+        harness.call_in(caller, lambda _: resolved(harness.runtime.nest(idiom, inner, resolved)))
 
 
 def await_loss(harness, caller):
-    async def write_and_wait(lock):
-        with suppress(LeaseLost):
-            await resolved(harness.kv.put(harness.key, "-1000", holding=lock))
+    async def wait(lock):
         await resolved(lock.lost.wait())
         require(lock.remaining == 0, "a lost lock has time remaining")
 
-    harness.call_in(caller, write_and_wait)
+    notice_loss(harness, caller)
+    harness.call_in(caller, wait)
 
 
-def release_and_acquire(harness, caller):
-    """Release the lock inside a block, and join the end of the queue."""
-    ways = harness.random.choices(list(WRAPPERS) if harness.is_async else ["direct"], k=2)
-    harness.note(f"release: {ways[0]}, acquire: {ways[1]}")
-    releasing, acquiring = (WRAPPERS[way] for way in ways)
-    harness.call_in(caller, lambda lock: releasing(lock.release()))
-    harness.model.queue.remove(caller)
-    harness.model.lost.append(caller)  # its body must end if the check fails
-    harness.check_queue()
-    harness.model.lost.remove(caller)
-    caller.lease, caller.balance, caller.resumed_through = 0, None, ways[1]
-    caller.body.entered = caller.body.run(lambda lock: acquiring(lock.acquire()))
-    harness.model.queue.append(caller)
-    harness.find_lease(caller)
+def release_in_block(harness, caller):
+    wrap = WRAPPERS[harness.random.choice(list(WRAPPERS)) if harness.is_async else "direct"]
+    with rejected("release of a block", "a release ends a block"):
+        harness.call_in(caller, lambda lock: wrap(lock.release()))

@@ -1,6 +1,7 @@
 """Steps in which holders and their helpers make fenced writes."""
 
 from contextvars import Context, copy_context
+from functools import partial
 
 from kvorum import Fence, InvalidRequest, LeaseLost
 from tests.lock_model.idioms import IDIOMS
@@ -45,7 +46,9 @@ def deposit(harness, caller):
         return
     is_exclusive = harness.kind != "permit" and caller.mode == "write"
     write = choose_write(harness, (caller.balance or 0) + 1 if is_exclusive else None)
-    error = harness.finished(caller.body.run(write)).exception()
+    is_unmarked = harness.is_fenced(caller) and harness.random.random() < 0.5
+    step = (lambda _: write(None)) if is_unmarked else write
+    error = harness.finished(caller.body.run(step)).exception()
     if is_lost:
         require(isinstance(error, LeaseLost), "a lost holder can write")
     else:
@@ -68,7 +71,7 @@ def start_helper(harness, caller):
 
     context, holding = harness.call_in(caller, start)
     is_linked = holding is not caller.lock or (is_child and caller.is_owner)
-    is_entitled = isinstance(holding, Fence) or (is_linked and not caller.resumed_through)
+    is_entitled = isinstance(holding, Fence) or is_linked
     description = f"{'child' if is_child else 'helper'} of {caller} with its {passes}"
     harness.note(description)
     harness.model.helpers.append(Helper(description, caller.lease, context, holding, is_entitled))
@@ -95,16 +98,21 @@ def crowd(harness):
     """Let many callers deposit without waiting for each other's steps."""
     kv, key = harness.kv, harness.key
 
-    async def deposit(holding):
+    async def deposit(is_unmarked, holding):
+        options = {} if is_unmarked else {"holding": holding}
         if harness.kind == "permit":
-            await resolved(kv.increment(key, holding=holding))
+            await resolved(kv.increment(key, **options))
         else:
             balance = int((await resolved(kv.get(key))).value)
-            await resolved(kv.put(key, str(balance + 1), holding=holding))
+            await resolved(kv.put(key, str(balance + 1), **options))
 
-    idioms = harness.random.choices(IDIOMS, k=CROWD)
-    calls = [harness.runtime.hold(idiom, harness.choose_lock("write"), deposit) for idiom in idioms]
-    for call in calls:
-        harness.finished(call).result()
-    harness.model.deposits += CROWD
+    calls = []
+    for idiom in harness.random.choices(IDIOMS, k=CROWD):
+        lock = harness.choose_unacquired("write")
+        step = partial(deposit, harness.random.random() < 0.5)
+        calls.append((idiom, lock, harness.runtime.hold(idiom, lock, step)))
+    for idiom, lock, call in calls:
+        if not harness.is_race_of_acquires(idiom, lock, harness.finished(call).exception()):
+            call.result()
+            harness.model.deposits += 1
     require(harness.balance() == harness.model.deposits, "a fenced deposit was lost")

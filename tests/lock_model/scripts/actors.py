@@ -1,35 +1,33 @@
 """Perform the steps of a script in threads, tasks and generators.
 
 Blocks are real `with` statements, and the blocking client runs in plain functions, because a lock
-may distinguish its callers by their frames.
+may distinguish its callers by their frames. The result of a step is its value or its error.
 """
 
 import asyncio
 import contextvars
-import inspect
 import queue
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 
-from kvorum import KvorumError
-from tests.lock_model.comparison.script import BLOCKS, Step
+from kvorum import KvorumError, unfenced
+from tests.lock_model.harness import PATIENCE
+from tests.lock_model.runtimes import resolved, run_without_loop
+from tests.lock_model.scripts.script import SCOPES, SKIPPED, Step
 
-PATIENCE = 30
 EXIT = Step(-1, "exit")
 
 
 class Actors:
-    """The state of a running script. An error ends the script, so it need not stay consistent."""
-
-    def __init__(self, kv, key, objects):
-        self.kv = kv
-        self.key = key
+    def __init__(self, clients, objects):
+        self.clients = clients
+        """The client of the locks, and a second one."""
         self.objects = objects
         """The locks and targets, by the `subject` of a step."""
         self.entries = {}
-        """The exits of the open entries, but not as bound methods (see `differences`)."""
+        """The exits of the open entries."""
         self.blocks = {}
         """The steps that opened the running blocks of each actor and generator, innermost last."""
         self.inboxes = {}
@@ -37,12 +35,11 @@ class Actors:
         self.reply = None
 
     def perform(self, step):
-        """Return the result of `step`, or raise its error."""
         blocks = self.blocks.setdefault(step.generator or step.actor, [])
         if step.action == "exit":
             blocks.pop()
         result = self.send(step)
-        if step.action in BLOCKS:
+        if step.action in SCOPES and result is None:
             blocks.append(step)
         return result
 
@@ -54,14 +51,14 @@ class Actors:
         match step.action:
             case "acquire" | "try_acquire" | "release":
                 return getattr(lock, step.action)()
+            case "release_token":
+                return lock.release(step.argument)
             case "acquire_unless_held":
-                return lock.held or lock.try_acquire()
+                return SKIPPED if lock.held else lock.try_acquire()
             case "release_if_held":
-                return lock.held and lock.release()
+                return lock.release() if lock.held else SKIPPED
             case "release_if_owned":
-                return lock.owned and lock.release()
-            case "write":
-                return self.kv.increment(self.key, 0, holding=lock)
+                return lock.release() if lock.owned else SKIPPED
             case "fence":
                 return int(str(lock.fence).rpartition("-")[2])
             case "remaining":
@@ -70,16 +67,16 @@ class Actors:
                 return lock.lost.is_set()
         return getattr(lock, step.action)
 
-    def fail(self, error):
-        if not self.reply.done():  # the enclosing blocks may fail too
-            self.reply.set_exception(error)
+    async def write(self, step):
+        options = {} if step.subject is None else {"holding": self.objects[step.subject]}
+        await step.argument.run(self.clients, **options)
 
 
 class Threads(Actors):
     VIAS = ("thread", "child", "executor", "to_thread")
 
-    def __init__(self, kv, key, objects):
-        super().__init__(kv, key, objects)
+    def __init__(self, clients, objects):
+        super().__init__(clients, objects)
         self.executor = ThreadPoolExecutor(1)
         self.threads = []
         for name in "ab":
@@ -87,7 +84,7 @@ class Threads(Actors):
 
     def spawn(self, name, context):
         inbox = self.inboxes[name] = queue.SimpleQueue()
-        self.threads.append(threading.Thread(target=context.run, args=(self.live, inbox)))
+        self.threads.append(threading.Thread(target=context.run, args=(self.serve, inbox)))
         self.threads[-1].start()
 
     def send(self, step):
@@ -95,28 +92,40 @@ class Threads(Actors):
         self.inboxes[step.actor].put(step)
         return self.reply.result(PATIENCE)
 
-    def live(self, inbox):
-        try:
-            self.serve(inbox)
-        except Exception as error:  # noqa: BLE001 - the result of the step
-            self.fail(error)
-
     def serve(self, inbox):
         while (step := inbox.get()).action != "exit" or step.generator:
-            result = None
-            if step.generator:
-                result = self.via(step.via, partial(self.resume, step))
-            elif step.action == "with":
-                with self.objects[step.subject] as self.objects[step.number]:
-                    self.enclose(inbox)
-            elif step.action == "decorated":
-                self.objects[step.subject](self.enclose)(inbox)
-            elif step.action == "spawn":
-                self.spawn(step.number, contextvars.copy_context())
-            else:
-                result = self.via(step.via, partial(self.act, step))
+            try:
+                result = self.dispatch(step, inbox)
+            except Exception as error:  # noqa: BLE001 - the result of the step
+                result = error
             if not self.reply.done():
                 self.reply.set_result(result)
+
+    def dispatch(self, step, inbox):
+        if step.generator:
+            return self.via(step.via, partial(self.resume, step))
+        match step.action:
+            case "with":
+                with self.objects[step.subject] as self.objects[step.number]:
+                    self.enclose(inbox)
+            case "with_manager":
+                with self.manager(step):
+                    self.enclose(inbox)
+            case "decorated":
+                self.objects[step.subject](self.enclose)(inbox)
+            case "unfenced":
+                with unfenced():
+                    self.enclose(inbox)
+            case "spawn":
+                self.spawn(step.number, contextvars.copy_context())
+            case _:
+                return self.via(step.via, partial(self.act, step))
+        return None
+
+    @contextmanager
+    def manager(self, step):
+        with self.objects[step.subject] as self.objects[step.number]:
+            yield
 
     def enclose(self, inbox):
         self.reply.set_result(None)
@@ -129,18 +138,8 @@ class Threads(Actors):
             function = partial(contextvars.copy_context().run, function)
         if way in ("executor", "to_thread"):
             return self.executor.submit(function).result()
-        outcome = Future()
-
-        def run():
-            try:
-                outcome.set_result(function())
-            except Exception as error:  # noqa: BLE001 - raised in the actor
-                outcome.set_exception(error)
-
-        thread = threading.Thread(target=run)
-        thread.start()
-        thread.join()
-        return outcome.result()
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(function).result()
 
     def resume(self, step):
         if step.generator not in self.generators:
@@ -154,14 +153,27 @@ class Threads(Actors):
             step = yield result
             result = None
             if step.action != "with":
-                result = self.act(step)
+                result = self.attempt(step)
                 continue
-            with self.objects[step.subject] as self.objects[step.number]:
-                while (step := (yield result)).action != "exit":
-                    result = self.act(step)
-            result = None
+            try:
+                with self.objects[step.subject] as self.objects[step.number]:
+                    while (step := (yield result)).action != "exit":
+                        result = self.attempt(step)
+                result = None
+            except KvorumError as error:
+                if step.action not in ("with", "exit"):  # the generator is being closed
+                    return
+                result = error
+
+    def attempt(self, step):
+        try:
+            return self.act(step)
+        except Exception as error:  # noqa: BLE001 - the result of the step
+            return error
 
     def act(self, step):
+        if step.action == "write":
+            return run_without_loop(self.write, step)
         if step.action == "with_in_helper":
             with self.objects[step.subject] as target:
                 return self.objects[step.subject].token == target.token
@@ -177,14 +189,15 @@ class Threads(Actors):
         return None
 
     def close(self):
-        self.kv.close()
+        for client in self.clients:
+            client.close()
         for name, inbox in self.inboxes.items():
             for _ in range(len(self.blocks.get(name, ())) + 2):  # a block may be just starting
                 inbox.put(EXIT)
         for thread in self.threads:
             thread.join()
         for generator in self.generators.values():
-            with suppress(KvorumError):
+            with suppress(RuntimeError):  # it has yielded the error of its exit
                 generator.close()
         self.executor.shutdown()
 
@@ -192,8 +205,8 @@ class Threads(Actors):
 class Tasks(Actors):
     VIAS = ("task", "child", "wait_for", "shield")
 
-    def __init__(self, kv, key, objects):
-        super().__init__(kv, key, objects)
+    def __init__(self, clients, objects):
+        super().__init__(clients, objects)
         self.loop = asyncio.new_event_loop()
         self.tasks = []
         for name in "ab":
@@ -201,34 +214,47 @@ class Tasks(Actors):
 
     def spawn(self, name, context):
         inbox = self.inboxes[name] = asyncio.Queue()
-        self.tasks.append(self.loop.create_task(self.live(inbox), context=context))
+        self.tasks.append(self.loop.create_task(self.serve(inbox), context=context))
 
     def send(self, step):
         self.reply = self.loop.create_future()
         self.inboxes[step.actor].put_nowait(step)
         return self.loop.run_until_complete(asyncio.wait_for(self.reply, PATIENCE))
 
-    async def live(self, inbox):
-        try:
-            await self.serve(inbox)
-        except Exception as error:  # noqa: BLE001 - the result of the step
-            self.fail(error)
-
     async def serve(self, inbox):
         while (step := await inbox.get()).action != "exit" or step.generator:
-            result = None
-            if step.generator:
-                result = await self.via(step.via, self.resume(step))
-            elif step.action == "with":
+            try:
+                result = await self.dispatch(step, inbox)
+            except Exception as error:  # noqa: BLE001 - the result of the step
+                result = error
+            if not self.reply.done():
+                self.reply.set_result(result)
+
+    async def dispatch(self, step, inbox):
+        if step.generator:
+            return await self.via(step.via, self.resume(step))
+        match step.action:
+            case "with":
                 async with self.objects[step.subject] as self.objects[step.number]:
                     await self.enclose(inbox)
-            elif step.action == "decorated":
+            case "with_manager":
+                async with self.manager(step):
+                    await self.enclose(inbox)
+            case "decorated":
                 await self.objects[step.subject](self.enclose)(inbox)
-            elif step.action == "spawn":
+            case "unfenced":
+                with unfenced():
+                    await self.enclose(inbox)
+            case "spawn":
                 self.spawn(step.number, contextvars.copy_context())
-            else:
-                result = await self.via(step.via, self.act(step))
-            self.reply.set_result(result)
+            case _:
+                return await self.via(step.via, self.act(step))
+        return None
+
+    @asynccontextmanager
+    async def manager(self, step):
+        async with self.objects[step.subject] as self.objects[step.number]:
+            yield
 
     async def enclose(self, inbox):
         self.reply.set_result(None)
@@ -258,14 +284,27 @@ class Tasks(Actors):
             step = yield result
             result = None
             if step.action != "with":
-                result = await self.act(step)
+                result = await self.attempt(step)
                 continue
-            async with self.objects[step.subject] as self.objects[step.number]:
-                while (step := (yield result)).action != "exit":
-                    result = await self.act(step)
-            result = None
+            try:
+                async with self.objects[step.subject] as self.objects[step.number]:
+                    while (step := (yield result)).action != "exit":
+                        result = await self.attempt(step)
+                result = None
+            except KvorumError as error:
+                if step.action not in ("with", "exit"):  # the generator is being closed
+                    return
+                result = error
+
+    async def attempt(self, step):
+        try:
+            return await self.act(step)
+        except Exception as error:  # noqa: BLE001 - the result of the step
+            return error
 
     async def act(self, step):
+        if step.action == "write":
+            return await self.write(step)
         if step.action == "with_in_helper":
             async with self.objects[step.subject] as target:
                 return self.objects[step.subject].token == target.token
@@ -277,19 +316,19 @@ class Tasks(Actors):
             manager = self.objects[step.subject]
             self.objects[step.number] = await manager.__aenter__()
         else:
-            result = self.call(step)
-            return await result if inspect.isawaitable(result) else result
+            return await resolved(self.call(step))
         self.entries[step.number] = lambda: manager.__aexit__(None, None, None)
         return None
 
     def close(self):
         async def close():
-            await self.kv.close()
+            for client in self.clients:
+                await client.close()
             for task in self.tasks:
                 task.cancel()
             await asyncio.wait(self.tasks)
             for generator in self.generators.values():
-                with suppress(KvorumError):
+                with suppress(RuntimeError):  # it has yielded the error of its exit
                     await generator.aclose()
 
         self.loop.run_until_complete(close())
