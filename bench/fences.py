@@ -33,7 +33,7 @@ async def _put(kv: AsyncClient, *, tasks: int, writes: int) -> None:
 
 
 WORKS: dict[str, Work] = {
-    "in sequence": partial(_put, tasks=1, writes=100),
+    "in sequence": partial(_put, tasks=1, writes=200),
     "64 concurrent": partial(_put, tasks=64, writes=2560),
     "put_many": lambda kv: kv.put_many(dict.fromkeys(KEYS, VALUE)),
 }

@@ -219,8 +219,9 @@ class TypedClient(Generic[T]):
             new = await result if inspect.isawaitable(result) else result
             return None if new is None else codec.encode(new)
 
-        optimistic = self._client.optimistic(key, attempts_max=attempts_max)
-        item = await optimistic.update(change, holding=holding, timeout=timeout)
+        item = await self._client.update(
+            key, change, attempts_max=attempts_max, holding=holding, timeout=timeout
+        )
         return typed_item(item, codec)
 
     def transaction(

@@ -1,6 +1,7 @@
 """Scenarios in which holders of locks and jobs stall or lose their leases just as they write."""
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 from itertools import count
 
@@ -8,6 +9,11 @@ from tests.kit import fenced_work
 from tests.simulator.checks.checkers import require
 
 TTL = 1.0
+
+
+def options_for_fencing(options):
+    """Start the cluster at the highest feature level, which fenced writes require."""
+    return replace(options, config=replace(options.config, initial_level=0))
 
 
 class Fencing:

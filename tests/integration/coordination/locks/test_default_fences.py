@@ -70,7 +70,7 @@ async def test_only_fenced_writes_need_the_level(tmp_path, partitions):
 
 
 @PARTITIONS
-async def test_user_who_cannot_read_the_lock_learns_the_remedies(tmp_path, partitions):
+async def test_write_without_permission_on_the_lock_names_the_remedies(tmp_path, partitions):
     async with (
         guarded_cluster(tmp_path, 1, options=("--partitions", partitions)) as cluster,
         cluster.client() as root,

@@ -51,7 +51,7 @@ WRITES = {
     "cas": lambda kv, key, **options: kv.compare_and_set(key, "2", expected="1", **options),
     "increment": lambda kv, key, **options: kv.increment(key, **options),
     "txn": lambda kv, key, **options: kv.txn(then=[Put(key, "2")], **options),
-    "update": lambda kv, key, **options: kv.optimistic(key).update(lambda _: "2", **options),
+    "update": lambda kv, key, **options: kv.update(key, lambda _: "2", **options),
     "typed update": lambda kv, key, **options: kv.typed(JSON).update(key, lambda _: 2, **options),
     "2pc": transact,
     "3pc": lambda kv, key, **options: transact(kv, key, "3pc", **options),
