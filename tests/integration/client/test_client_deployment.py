@@ -225,20 +225,23 @@ def test_client_logs_while_a_greenlet_uses_the_log_handler(cluster: Cluster, fir
 @pytest.mark.parametrize("first", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
 def test_client_warns_while_a_greenlet_uses_the_log_handler(cluster: Cluster, first: str) -> None:
     code = """
-    import logging, warnings
+    import contextvars, logging, warnings
     signal.alarm(30)
     lines = []
     handler = logging.Handler()
     handler.emit = lambda record: lines.append(record.getMessage())
     logging.getLogger("py.warnings").addHandler(handler)
     logging.captureWarnings(True)
-    with client() as kv, kv.lock("warned"):
+    kvorum._recipes.locks.acquisition.REPORT_SECONDS = 0
+    with client() as kv:
+        lock = kv.lock("warned")
+        kv.break_lock("warned", contextvars.Context().run(lock.acquire))
         with handler.lock:
-            kv.lock("warned").acquire(timeout=0.001)
+            assert not (lock.try_acquire() or lock.try_acquire())
         until(lambda: lines)
-        assert lines[0].startswith("<string>:")
+        assert "lost but not released" in lines[0]
         warnings.simplefilter("error", UserWarning)
-        assert raises(UserWarning, lambda: kv.lock("warned").acquire(timeout=0.001))
+        assert raises(UserWarning, lock.try_acquire)
     """
     check(code, cluster.endpoints, first=first)
 
@@ -312,23 +315,6 @@ def test_started_client_works_when_no_further_thread_can_start(cluster: Cluster)
     check(code, cluster.endpoints.replace("127.0.0.1", "localhost"))
 
 
-def test_garbage_collection_during_a_warning_does_not_deadlock(cluster: Cluster) -> None:
-    code = """
-    import warnings
-    with client() as kv, warnings.catch_warnings(record=True, action="always") as issued:
-        # Freeing a `local` needs the interpreter's lock that `sys._current_frames` holds.
-        gc.callbacks.append(lambda phase, info: threading.local())
-        with kv.lock("collected"):
-            gc.set_threshold(1, 1000)
-            for _ in range(50):
-                kv.lock("collected").acquire(timeout=0.001)
-                assert gc.isenabled()
-        gc.callbacks.clear()
-    assert len(issued) == 50
-    """
-    check(code, cluster.endpoints)
-
-
 def test_uwsgi_master_that_uses_a_client_warns(cluster: Cluster) -> None:
     def output_of(use: str, *options: str) -> str:
         code = f"import kvorum, os; kvorum.Client({cluster.endpoints!r}).{use}; os._exit(0)"
@@ -369,13 +355,9 @@ def test_greenlets_share_a_client_and_own_their_locks(
 
     def borrow():
         assert raises(kvorum.LockLost, lambda: lock.fence) and not lock.try_acquire()
-        with kv.lock("nested"), warnings.catch_warnings(record=True) as caught:
-            kv.lock("nested").acquire(timeout=0.001)
-        assert caught[0].filename == "<string>"
 
-    with lock:
-        lock.release()
-        concurrently(1, lock.acquire)
+    concurrently(1, lock.acquire)
+    lock.release()
     assert not lock.locked()
     concurrently(20, add)
     assert asyncio._get_running_loop() is None

@@ -82,7 +82,6 @@ def test_async_handles_after_fork_fail_without_waiting(cluster: Cluster) -> None
             assert asyncio.run(lock.lost.wait())
             asyncio.run(view.__aexit__(None, None, None))
             asyncio.run(watch.close())
-            asyncio.run(lock.release())
 
         async with (
             kvorum.AsyncClient(sys.argv[1], timeout=30) as kv,

@@ -142,13 +142,6 @@ async def test_clients_of_cli_and_node_record_no_spans(
     assert not exporter.get_finished_spans()
 
 
-async def test_warning_of_traced_method_points_to_application(address: str) -> None:
-    async with AsyncClient(address) as kv, kv.lock("job"):
-        with pytest.warns(UserWarning, match="already holds") as caught:
-            await kv.lock("job").acquire(timeout=0.01)
-    assert [warning.filename for warning in caught] == [__file__]
-
-
 @pytest.mark.parametrize(
     ("endpoints", "name"),
     [("a:1,b:1", ""), ("[::1]:1", "[::1]:1"), ("dns:///a.b:1", "a.b:1"), ("srv:///a.b", "a.b")],

@@ -104,9 +104,8 @@ class Acquisition:
         lock = self._lock
         if not (lock._is_exclusive and lock._state.holds):
             return True
-        for (
-            other
-        ) in lock._state.holds:  # the earlier one is lost, even if no renewal has shown that
+        for other in lock._state.holds:
+            # The earlier of two holders is lost, even if no renewal has shown that.
             earlier = min(other.contender, contender, key=attrgetter("token"))
             if earlier.is_held:
                 earlier.lose()

@@ -47,7 +47,7 @@ def exited_by(holds: list[Hold], name: str) -> Hold:
 def _callers(holds: list[Hold]) -> list[Hold]:
     """Return the holds in the caller's context, latest first, or else those of other callers."""
     own = [hold for hold in reversed(holds) if hold.owner.is_recorded]
-    return own or [hold for hold in holds if not hold.is_disowned]
+    return own or [hold for hold in holds if not hold.is_disowned] or holds
 
 
 def _in_block(name: str) -> InvalidRequest:

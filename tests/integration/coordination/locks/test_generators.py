@@ -1,7 +1,6 @@
 """Holds of generators that move between threads, tasks and contexts."""
 
 import asyncio
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -50,8 +49,8 @@ def test_pool_thread_waits_for_the_block_of_a_suspended_generator(blocking):
     with ThreadPoolExecutor(1) as pool:
         pool.submit(next, first).result()
         second = pool.submit(request)
-        while len(blocking.locks("balance")) < 2 and not second.done():
-            time.sleep(0.01)
+        while not second.done() and len(blocking.locks("balance")) < 2:
+            pass
         list(first)
         second.result()
 
