@@ -113,4 +113,5 @@ def claimed(holds):
 
 def preferred(holds, caller):
     """Return the holds in the context of `caller`, latest first, or else those of other callers."""
-    return [hold for hold in reversed(holds) if hold in caller.context.scopes] or claimed(holds)
+    own = [hold for hold in reversed(holds) if hold in caller.context.scopes]
+    return own or claimed(holds) or holds
