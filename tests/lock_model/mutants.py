@@ -114,7 +114,7 @@ MUTANTS = (
         Lock._holds_with,
         "hold.contender.token == token",
         "True",
-        Script,
+        Program,
         3,
         "a release accepts an unknown token",
     ),

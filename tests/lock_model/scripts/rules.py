@@ -172,7 +172,7 @@ class Rules:
         is_home = caller.context is hold.caller.context
         hold.caller.context.scopes.remove(hold)
         if hold.grant.is_lost:
-            # An exit in another context cannot tell the home context from its copies.
+            # An exit in another context cannot distinguish the home context from its copies.
             hold.rejections = {True} if is_home and self.must_notice(hold) else EITHER
 
     def must_notice(self, hold):

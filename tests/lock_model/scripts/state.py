@@ -1,4 +1,4 @@
-"""What a script has acquired, and in which contexts. `rules` derives the results from it."""
+"""The holds and contexts of a script, from which `rules` derives the allowed results."""
 
 import sys
 from dataclasses import dataclass, field
