@@ -11,7 +11,7 @@ from kvorum import Get, KvorumError, LockLost, unfenced
 from tests.lock_model.harness import TTL
 from tests.lock_model.idioms import FENCING_IDIOMS
 from tests.lock_model.runtimes import OwnError, resolved
-from tests.lock_model.steps.callers import finish
+from tests.lock_model.steps.callers import clearing_obstacle, finish, leave
 from tests.lock_model.steps.disruptions import await_renewal
 from tests.lock_model.violation import require
 from tests.lock_model.writing import Write, check_unmarked
@@ -73,11 +73,13 @@ def overtake(harness, caller):
     rejections = {is_rejected(harness, caller)}
     context = harness.call_in(caller, lambda _: resolved(copy_context()))
     spawn = partial(harness.runtime.spawn, context)
-    calls = [spawn(partial(error_of, write)) for write, _ in writes[:-1]]
-    finish(harness, caller)
-    calls.append(spawn(partial(error_of, writes[-1][0])))
-    for call, (_, check) in zip(calls, writes, strict=True):
-        check(harness.finished(call).result(), rejections)
+    # The writes end first, so that the lease of a pessimistic counter is not taken for a waiter's.
+    with clearing_obstacle(harness, caller):
+        calls = [spawn(partial(error_of, write)) for write, _ in writes[:-1]]
+        leave(harness, caller)
+        calls.append(spawn(partial(error_of, writes[-1][0])))
+        for call, (_, check) in zip(calls, writes, strict=True):
+            check(harness.finished(call).result(), rejections)
 
 
 def write_during_release(harness, caller):
