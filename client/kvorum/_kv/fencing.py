@@ -5,6 +5,7 @@ All kinds of writes use `Fencing` to select their fences and to interpret a node
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from kvorum._core.results import VALIDATED
 from kvorum._core.routing import RoutingTable
@@ -20,6 +21,8 @@ LOCK_SECONDS = 1.0
 """How long a fenced write may lock keys at first, and so how long a crashed holder can delay its
 successor. The time doubles whenever it was too short.
 """
+ITERATIONS_PER_WRITE = 16
+"""A busy event loop needs longer, because a write to another partition takes many iterations."""
 LEVEL_POLLS, LEVEL_POLL_SECONDS = 10, 0.1
 """How long a client waits for the nodes to report a level that has just been raised."""
 
@@ -47,20 +50,29 @@ class Fencing:
             fence = block.fence
             if fence._cluster != caller.dispatcher.cluster_id:
                 continue
-            # In this order, because another thread may end the block, which resets `loss`.
-            reason, state = block.loss(), block.state
-            if state is State.ENDED:
+            if not _still_fences(block):
                 continue
-            if reason or state is State.LOST:
-                raise fence._loss_error(
-                    reason or "it was lost in the block that started this task", _OPT_OUT
-                )
             fences = (*fences, fence)
         encoded: dict[int, bytes] = {}
         for fence in fences:
             group = fence._group or fence._locate(table)
             encoded[group] = encoded.get(group, b"") + fence._encoded
         return encoded
+
+    @contextmanager
+    def before_release(self) -> Iterator[None]:
+        """Enclose a write that locks a fence in another partition. The release waits for it, so
+        that the next holder sees the write, as it sees one that needs a single request.
+        """
+        write = object()
+        running = [block for block in self.blocks if block.state is State.RUNNING]
+        for block in running:
+            block.writes.add(write)
+        try:
+            yield
+        finally:
+            for block in running:
+                block.writes.discard(write)
 
     def require_sessions(self, caller: Caller) -> None:
         """Call this before a write locks a fence in another partition."""
@@ -112,6 +124,30 @@ class Fencing:
     @property
     def _remedy(self) -> str:
         return _OPT_OUT if self.blocks else ""
+
+
+def _still_fences(block: Block) -> bool:
+    """Return False if `block` has released its hold, and raise if it is known to have lost it."""
+    # In this order, because another thread may end the block, which resets `loss`.
+    reason, state = block.loss(), block.state
+    if state is State.ENDED:
+        return False
+    if reason or state is State.LOST:
+        reason = reason or "it was lost in the block that started this task"
+        raise block.fence._loss_error(reason, _OPT_OUT)
+    return True
+
+
+def raise_known_loss(caller: Caller) -> None:
+    """Raise the error with which an enclosing block would reject every write of `caller`."""
+    for block in enclosing_blocks():
+        if block.fence._cluster == caller.dispatcher.cluster_id:
+            _still_fences(block)
+
+
+def lock_seconds(iteration_seconds: float) -> float:
+    """Return how long a write may lock keys at first, given an iteration of its event loop."""
+    return max(LOCK_SECONDS, ITERATIONS_PER_WRITE * iteration_seconds)
 
 
 async def _until_left(caller: Caller, block: Block, deadline: float) -> None:

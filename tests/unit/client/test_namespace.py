@@ -150,7 +150,7 @@ def test_prefix_is_stripped_from_every_result_key(arm: str) -> None:
     kept = {field_path for field_path, key in taken.items() if key == b"team-a/k"}
     assert all(
         field_path.endswith((".lease.next_key", ".roles.grants.key", ".roles.grants.range_end"))
-        or field_path.endswith(".error.fence.key")  # a fence is valid in every namespace
+        or ".error.fence." in field_path  # a fence is valid in every namespace
         or arm == "changes"  # a backup covers all namespaces
         for field_path in kept
     ), "only cluster-wide keys keep the prefix"

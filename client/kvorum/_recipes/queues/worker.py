@@ -13,6 +13,7 @@ from functools import partial
 from kvorum._errors import Stopped
 from kvorum._io.logger import LOGGER
 from kvorum._io.loop_thread import LoopThread
+from kvorum._kv.fencing import raise_known_loss
 from kvorum._recipes.outages import is_outage_or_loss, underlying_interrupt
 from kvorum._recipes.queues.deliveries import Deliveries
 from kvorum._recipes.queues.job import BlockingJob, Job
@@ -89,6 +90,8 @@ class Worker:
         if self._job_id is not None:
             # If the error needs a restart, the next take raises it too.
             LOGGER.error("job %d of the queue %s has failed", self._job_id, name, exc_info=error)
+            # After the loss of a lock around this loop, every job that writes would fail too.
+            raise_known_loss(self._deliveries.client.caller)
             self._failed_takes = 0
             # Without a delay, the next take gets the same job.
             return 0.0 if self._deliveries.policy.delay_ms else PAUSE_SECONDS_MIN

@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 from kvorum import LockLost, unfenced
+from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import run_client
 
 BLOCKS = {
@@ -93,3 +94,50 @@ def test_loss_cancels_a_leader_but_not_a_lock(is_leader):
     steps = []
     run_client(program, partitions=1)
     assert steps == ([] if is_leader else ["continued"])
+
+
+def test_release_waits_for_a_write_to_another_partition_that_the_block_has_started():
+    async def program(kv):
+        key = await key_for(kv, is_near=False)
+        async with kv.lock("{l}"):
+            writing = asyncio.create_task(kv.put(key, "running"))
+            await asyncio.sleep(0)
+        await kv.put(key, "done")
+        await writing
+        assert (await kv.get(key)).text == "done"
+
+    run_client(program)
+
+
+def test_call_that_outlives_a_reentry_keeps_the_outer_fence():
+    async def program(kv):
+        async def change(old):
+            await asyncio.sleep(1)
+            return b"stale"
+
+        with suppress(LockLost):
+            async with kv.lock("job", reentrant=True) as lock:
+                async with lock:
+                    updating = asyncio.create_task(kv.update("k", change))
+                    await asyncio.sleep(0.5)
+                await kv.break_lock("job", lock.token)
+                await updating
+        assert await kv.get("k") is None
+
+    run_client(program)
+
+
+def test_worker_in_a_lost_block_ends_instead_of_failing_every_job():
+    async def program(kv):
+        async def record(job):
+            await kv.put("k", job.value)
+
+        jobs = kv.queue("jobs", deliveries_max=1)
+        await jobs.put_many(["a", "b", "c"])
+        with suppress(LockLost):
+            async with kv.lock("job") as lock:
+                await kv.break_lock("job", lock.token)
+                await jobs.work(record)
+        assert await jobs.size() == 2
+
+    run_client(program)
