@@ -399,6 +399,7 @@ def test_polling_a_lock_on_a_hung_cluster_raises_unavailable() -> None:
     ("timeout", "outage", "expected"),
     [(None, 7, type(None)), (2, 7, Locked), (None, 45, Unavailable)],
 )
+@pytest.mark.filterwarnings("ignore:a call has waited")  # one client holds and waits
 def test_all_waiters_get_the_same_result_in_an_outage(is_shared, gap, timeout, outage, expected):
     async def program(process: Process) -> None:
         async def wait(delay: float) -> None:
@@ -472,6 +473,7 @@ def test_batch_behind_a_semaphore_waits_out_an_outage_until_its_timeout(timeout,
         setup.enter(program).start()
 
 
+@pytest.mark.filterwarnings("ignore:a call has waited")  # one client holds and waits
 def test_deferred_waiter_outlasts_the_admitted_ones_that_time_out_in_an_outage() -> None:
     async def program(process: Process) -> None:
         (node,) = setup.cluster.nodes

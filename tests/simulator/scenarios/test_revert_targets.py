@@ -150,7 +150,7 @@ def test_undo_hint_of_the_first_write_to_a_cluster_is_in_the_history(key):
     async def program(kv):
         spool = Spool(io.BytesIO())
         spool.add(1, FileEntry(key, b""))
-        writer = Writer(spool)
+        writer = Writer(spool, None)
         await writer.run(kv)
         assert (await kv.revert(prefix=key, to=writer.hint.point)).deleted == 1
 
