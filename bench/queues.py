@@ -22,7 +22,7 @@ from bench.load import Measurement
 from bench.ratios import Comparison, Row, Run, Settings
 from bench.systems import ROOT, KvorumSystem, baseline_packages
 from kvorum import AsyncClient, Queue
-from kvorum._recipes.queues.keys import digits_of
+from kvorum_proto.wire.queue_keys import digits_of
 from tests.kit.cluster import Cluster, python_path
 
 ROWS = (

@@ -81,7 +81,7 @@ UNAUTHENTICATED: ErrorCode
 UNCERTAIN: ErrorCode
 
 class Submission(_message.Message):
-    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "within", "fences", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "adopt_limits", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas", "renew_tokens", "raise_limits", "record_archive")
+    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "within", "fences", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "adopt_limits", "add_jobs", "claim", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas", "renew_tokens", "raise_limits", "record_archive")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_BELOW_FIELD_NUMBER: _ClassVar[int]
@@ -119,6 +119,8 @@ class Submission(_message.Message):
     FORGET_FIELD_NUMBER: _ClassVar[int]
     SKIP_REVISIONS_FIELD_NUMBER: _ClassVar[int]
     ADOPT_LIMITS_FIELD_NUMBER: _ClassVar[int]
+    ADD_JOBS_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
     SET_MEMBER_FIELD_NUMBER: _ClassVar[int]
     RAISE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     ADD_MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -182,6 +184,8 @@ class Submission(_message.Message):
     forget: Forget
     skip_revisions: SkipRevisions
     adopt_limits: RaiseLimits
+    add_jobs: AddJobs
+    claim: Claim
     set_member: SetMember
     raise_level: RaiseLevel
     add_member: AddMember
@@ -208,7 +212,7 @@ class Submission(_message.Message):
     renew_tokens: RenewTokens
     raise_limits: RaiseLimits
     record_archive: RecordArchive
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., may_reserve: bool = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., fences: _Optional[bytes] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., adopt_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ..., raise_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., record_archive: _Optional[_Union[RecordArchive, _Mapping]] = ...) -> None: ...
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., may_reserve: bool = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., fences: _Optional[bytes] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., adopt_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., add_jobs: _Optional[_Union[AddJobs, _Mapping]] = ..., claim: _Optional[_Union[Claim, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ..., raise_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., record_archive: _Optional[_Union[RecordArchive, _Mapping]] = ...) -> None: ...
 
 class UserLimits(_message.Message):
     __slots__ = ("sessions_max", "leases_max", "is_administrator")
@@ -303,7 +307,7 @@ class Item(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease: _Optional[int] = ...) -> None: ...
 
 class Put(_message.Message):
-    __slots__ = ("key", "value", "lease", "previous", "ignore_value", "ignore_lease", "ttl_ms", "sequential", "shares_suffix")
+    __slots__ = ("key", "value", "lease", "previous", "ignore_value", "ignore_lease", "ttl_ms", "sequential", "shares_suffix", "job")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
@@ -313,6 +317,7 @@ class Put(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     SEQUENTIAL_FIELD_NUMBER: _ClassVar[int]
     SHARES_SUFFIX_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     lease: int
@@ -322,7 +327,82 @@ class Put(_message.Message):
     ttl_ms: int
     sequential: bool
     shares_suffix: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., previous: bool = ..., ignore_value: bool = ..., ignore_lease: bool = ..., ttl_ms: _Optional[int] = ..., sequential: bool = ..., shares_suffix: bool = ...) -> None: ...
+    job: JobOptions
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., previous: bool = ..., ignore_value: bool = ..., ignore_lease: bool = ..., ttl_ms: _Optional[int] = ..., sequential: bool = ..., shares_suffix: bool = ..., job: _Optional[_Union[JobOptions, _Mapping]] = ...) -> None: ...
+
+class JobOptions(_message.Message):
+    __slots__ = ("group", "key", "delay_ms")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    key: bytes
+    delay_ms: int
+    def __init__(self, group: _Optional[bytes] = ..., key: _Optional[bytes] = ..., delay_ms: _Optional[int] = ...) -> None: ...
+
+class AddJobs(_message.Message):
+    __slots__ = ("queue", "values", "options")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    queue: bytes
+    values: _containers.RepeatedScalarFieldContainer[bytes]
+    options: JobOptions
+    def __init__(self, queue: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., options: _Optional[_Union[JobOptions, _Mapping]] = ...) -> None: ...
+
+class AddJobsResult(_message.Message):
+    __slots__ = ("jobs",)
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, jobs: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class Claim(_message.Message):
+    __slots__ = ("queue", "lease", "ttl_ms", "worker", "withdraws")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    WITHDRAWS_FIELD_NUMBER: _ClassVar[int]
+    queue: bytes
+    lease: int
+    ttl_ms: int
+    worker: bytes
+    withdraws: bool
+    def __init__(self, queue: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., worker: _Optional[bytes] = ..., withdraws: bool = ...) -> None: ...
+
+class ClaimResult(_message.Message):
+    __slots__ = ("job", "revision", "deliveries", "payload", "options", "time_us")
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    TIME_US_FIELD_NUMBER: _ClassVar[int]
+    job: int
+    revision: int
+    deliveries: int
+    payload: bytes
+    options: JobOptions
+    time_us: int
+    def __init__(self, job: _Optional[int] = ..., revision: _Optional[int] = ..., deliveries: _Optional[int] = ..., payload: _Optional[bytes] = ..., options: _Optional[_Union[JobOptions, _Mapping]] = ..., time_us: _Optional[int] = ...) -> None: ...
+
+class AwaitJob(_message.Message):
+    __slots__ = ("queue", "wait_ms", "now_us")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    NOW_US_FIELD_NUMBER: _ClassVar[int]
+    queue: bytes
+    wait_ms: int
+    now_us: int
+    def __init__(self, queue: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., now_us: _Optional[int] = ...) -> None: ...
+
+class AwaitJobResult(_message.Message):
+    __slots__ = ("has_job", "waiters")
+    HAS_JOB_FIELD_NUMBER: _ClassVar[int]
+    WAITERS_FIELD_NUMBER: _ClassVar[int]
+    has_job: bool
+    waiters: int
+    def __init__(self, has_job: bool = ..., waiters: _Optional[int] = ...) -> None: ...
 
 class Delete(_message.Message):
     __slots__ = ("key", "previous")
@@ -1050,7 +1130,7 @@ class AuthState(_message.Message):
     def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ..., removed_users: _Optional[_Iterable[_Union[User, _Mapping]]] = ...) -> None: ...
 
 class Query(_message.Message):
-    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "changes", "backup_header", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
+    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "changes", "backup_header", "await_job", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
     class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         LINEARIZABLE: _ClassVar[Query.Consistency]
@@ -1073,6 +1153,7 @@ class Query(_message.Message):
     TIME_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     BACKUP_HEADER_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_JOB_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STALENESS_MS_MAX_FIELD_NUMBER: _ClassVar[int]
     ASKED_AT_FIELD_NUMBER: _ClassVar[int]
@@ -1092,12 +1173,13 @@ class Query(_message.Message):
     time: TimeQuery
     changes: ChangesQuery
     backup_header: BackupHeaderQuery
+    await_job: AwaitJob
     consistency: Query.Consistency
     staleness_ms_max: int
     asked_at: int
     any_replica: bool
     origin: str
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: bool = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJob, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ("key", "revision", "rejects_hidden")
@@ -1279,7 +1361,7 @@ class ChangePage(_message.Message):
     def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., leases: _Optional[_Mapping[int, bytes]] = ...) -> None: ...
 
 class Result(_message.Message):
-    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time", "changes", "backup_header")
+    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time", "changes", "backup_header", "add_jobs", "claim", "await_job")
     ERROR_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
@@ -1306,6 +1388,9 @@ class Result(_message.Message):
     TIME_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     BACKUP_HEADER_FIELD_NUMBER: _ClassVar[int]
+    ADD_JOBS_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_JOB_FIELD_NUMBER: _ClassVar[int]
     error: Error
     put: PutResult
     delete: DeleteResult
@@ -1332,7 +1417,10 @@ class Result(_message.Message):
     time: TimeResult
     changes: ChangesResult
     backup_header: bytes
-    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ..., changes: _Optional[_Union[ChangesResult, _Mapping]] = ..., backup_header: _Optional[bytes] = ...) -> None: ...
+    add_jobs: AddJobsResult
+    claim: ClaimResult
+    await_job: AwaitJobResult
+    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ..., changes: _Optional[_Union[ChangesResult, _Mapping]] = ..., backup_header: _Optional[bytes] = ..., add_jobs: _Optional[_Union[AddJobsResult, _Mapping]] = ..., claim: _Optional[_Union[ClaimResult, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJobResult, _Mapping]] = ...) -> None: ...
 
 class PutResult(_message.Message):
     __slots__ = ("revision", "previous", "key")

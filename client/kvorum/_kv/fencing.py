@@ -7,14 +7,14 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from kvorum._core.results import VALIDATED
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError
 from kvorum._io.caller import Caller
 from kvorum._kv.enclosing import Block, State, enclosing_blocks
 from kvorum._kv.fence import Fence, Holding, check_cluster, fences_of
-from kvorum_proto.command_pb2 import FENCE_LOST, Query
-from kvorum_proto.levels import FENCES_LEVEL, level_rejection
+from kvorum._kv.levels import require_level
+from kvorum_proto.command_pb2 import FENCE_LOST
+from kvorum_proto.levels import FENCES_LEVEL
 from kvorum_proto.wire.rules import FENCE
 
 LOCK_SECONDS = 1.0
@@ -23,8 +23,6 @@ successor. The time doubles whenever it was too short.
 """
 ITERATIONS_PER_WRITE = 16
 """A busy event loop needs longer, because a write to another partition takes many iterations."""
-LEVEL_POLLS, LEVEL_POLL_SECONDS = 10, 0.1
-"""How long a client waits for the nodes to report a level that has just been raised."""
 
 _OPT_OUT = "; to write regardless of the lock, use 'with kvorum.unfenced():'"
 
@@ -84,21 +82,8 @@ class Fencing:
 
     async def require_level(self, caller: Caller, group: int, deadline: float) -> None:
         """Raise `InvalidRequest` unless all nodes check fences. Those of release 0.8 do not."""
-        loop = asyncio.get_running_loop()
-        directory = caller.dispatcher.directory
-        query = Query()
-        query.validate.SetInParent()  # does nothing, but a changed level precedes its response
-        for _ in range(LEVEL_POLLS):
-            if directory.level < FENCES_LEVEL:
-                route = caller.dispatcher.route(group)
-                await caller.query(route, query, VALIDATED, deadline - loop.time())
-            if directory.level >= FENCES_LEVEL:
-                return
-            if deadline - loop.time() < 2 * LEVEL_POLL_SECONDS:
-                break
-            await asyncio.sleep(LEVEL_POLL_SECONDS)
         action = "a write in the block of a lock" if self.blocks else "a write with holding"
-        raise InvalidRequest(level_rejection(action, FENCES_LEVEL, directory.level) + self._remedy)
+        await require_level(caller, FENCES_LEVEL, action, group, deadline, self._remedy)
 
     async def outlast(self, caller: Caller, error: KvorumError, deadline: float) -> None:
         """Return if a release has caused `error`, so that the write must be resent without that

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from kvorum._io.caller import Caller
+from kvorum._kv.enclosing import Block, State
 from kvorum._kv.fence import Fence
 
 
@@ -22,6 +23,13 @@ class Completion:
     """The error of the latest transaction. The exit of the job's `with` block then returns the job
     to the queue, even if the application has caught that error.
     """
+    block: Block | None = None
+    """The default fence of a grouped job's block."""
+
+    def set_state(self, state: State) -> None:
+        """Make the block's other writes follow a commit, which releases the job."""
+        if self.block is not None and self.block.state in (State.RUNNING, State.LEAVING):
+            self.block.state = state
 
 
 @runtime_checkable

@@ -1,22 +1,72 @@
-"""The interface through which a transaction adds a job, without importing queues."""
+"""The options of new jobs, and the interface through which a transaction adds one."""
 
+import asyncio
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from kvorum_proto.command_pb2 import Put
+from kvorum._errors import InvalidRequest, LimitExceeded
+from kvorum._io.caller import Caller
+from kvorum._kv.levels import require_level
+from kvorum._operations import as_bytes, as_delay_ms
+from kvorum._types import Bytes, Duration
+from kvorum_proto.command_pb2 import JobOptions, Put
+from kvorum_proto.levels import QUEUES_LEVEL
+from kvorum_proto.wire.queue_keys import LINE, NAME_BYTES_MAX, PAYLOAD
 
 
 @runtime_checkable
 class AnyQueue(Protocol):
-    """The methods of `_recipes.queues.queue.Queue` that a transaction uses."""
+    """The part of `_recipes.queues.queue.Queue` that a transaction uses."""
 
-    def _check_client(self, caller: object) -> None: ...
-
-    async def _now_ms(self, timeout: float) -> int: ...
-
-    def _appends(self, value: bytes, due_ms: int | None) -> list[Put]: ...
+    def _prefix_for(self, caller: Caller) -> bytes: ...
 
 
 class NewJob(NamedTuple):
-    queue: AnyQueue
+    queue: bytes
+    """The key prefix."""
     value: bytes
-    delay_ms: int
+    options: JobOptions
+
+
+def job_options(delay: Duration, group: Bytes | None, key: Bytes | None) -> JobOptions:
+    options = JobOptions(delay_ms=as_delay_ms(delay))
+    if group is not None:
+        if options.delay_ms:
+            raise InvalidRequest(
+                "a job of a group cannot have a delay, which would hold up the whole group; omit "
+                "one of them"
+            )
+        options.group = _as_name(group, "group")
+    if key is not None:
+        options.key = _as_name(key, "key")
+    return options
+
+
+def _as_name(name: Bytes, parameter: str) -> bytes:
+    encoded = as_bytes(name, parameter)
+    if not encoded:
+        raise InvalidRequest(f"{parameter} is empty; pass None for a job without one")
+    if len(encoded) > NAME_BYTES_MAX:
+        raise LimitExceeded(
+            f"{parameter} has {len(encoded)} bytes, but the limit is {NAME_BYTES_MAX}; use a hash "
+            "of it"
+        )
+    return encoded
+
+
+async def node_adds_jobs(caller: Caller, options: JobOptions, group: int, seconds: float) -> bool:
+    """Return False if a plain job must be added with `plain_puts`, because the level is 8."""
+    if caller.dispatcher.directory.level >= QUEUES_LEVEL:
+        return True
+    if not options.ByteSize():
+        return False
+    deadline = asyncio.get_running_loop().time() + seconds
+    await require_level(caller, QUEUES_LEVEL, "a job with a delay, group or key", group, deadline)
+    return True
+
+
+def plain_puts(queue: bytes, value: bytes) -> list[Put]:
+    """Return the puts that add a job without options. Their common suffix becomes its id."""
+    return [
+        Put(key=queue + PAYLOAD, value=value, sequential=True),
+        Put(key=queue + LINE, sequential=True, shares_suffix=True),
+    ]

@@ -30,15 +30,11 @@ async def read_state(
     *,
     limit: int = 0,
     timeout: Duration | None = None,
-    ignores_locks: bool = False,
 ) -> Mirror:
-    """Read up to `limit` keys under `prefix` at one revision; 0 means no limit.
-
-    With `ignores_locks`, do not wait for transactions that are committing.
-    """
+    """Read up to `limit` keys under `prefix` at one revision; 0 means no limit."""
     while True:
         with suppress(Compacted):  # compacted between two pages; restart
-            return await _read(client, prefix, limit, timeout, ignores_locks)
+            return await _read(client, prefix, limit, timeout)
 
 
 async def _read(
@@ -46,7 +42,6 @@ async def _read(
     prefix: RecipeKey,
     limit: int,
     timeout: Duration | None,
-    ignores_locks: bool,
 ) -> Mirror:
     caller = client._caller
     table, timeout = await caller.connect("scan", timeout)
@@ -59,7 +54,6 @@ async def _read(
         read.key, read.range_end = start, prefix_end(prefix)
         read.revision = mirror.revision
         read.limit = limit - len(mirror) if limit else 0
-        read.ignores_locks = ignores_locks
         read.allows_short_page = True
         page = await caller.query(route, query, RANGE, timeout)
         mirror.revision = mirror.revision or page.revision
@@ -75,7 +69,6 @@ async def mirrored(
     prefix: RecipeKey,
     *,
     limit: int = 0,
-    ignores_locks: bool = False,
     on_outage: Callable[[], None] | None = None,
 ) -> AsyncGenerator[Mirror, None]:
     """Yield a dict of the keys and values under `prefix`, initially and after each change.
@@ -90,12 +83,12 @@ async def mirrored(
     Only the first read can fail in an outage. With `on_outage`, call that and keep trying instead.
     """
     try:
-        mirror = await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
+        mirror = await read_state(client, prefix, limit=limit)
     except (Unavailable, DeadlineExceeded):
         if on_outage is None:
             raise
         on_outage()
-        mirror = await _reread(client, prefix, limit, ignores_locks)
+        mirror = await _reread(client, prefix, limit)
     while True:
         yield mirror
         with suppress(Compacted):
@@ -109,7 +102,7 @@ async def mirrored(
                     mirror.revision = event.revision
                     mirror.is_partial = watch._has_buffered(event.revision)
                     yield mirror
-        mirror = await _reread(client, prefix, limit, ignores_locks)
+        mirror = await _reread(client, prefix, limit)
 
 
 def _watch(client: KeyValue, start: bytes, end: bytes, **options: Any) -> Watch:
@@ -119,11 +112,11 @@ def _watch(client: KeyValue, start: bytes, end: bytes, **options: Any) -> Watch:
     return watch
 
 
-async def _reread(client: KeyValue, prefix: RecipeKey, limit: int, ignores_locks: bool) -> Mirror:
+async def _reread(client: KeyValue, prefix: RecipeKey, limit: int) -> Mirror:
     """Read the keys under `prefix` again, and retry during outages such as leader elections."""
     while True:
         with suppress(Unavailable, DeadlineExceeded):
-            return await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
+            return await read_state(client, prefix, limit=limit)
         await asyncio.sleep(PAUSE_SECONDS)
 
 
@@ -160,11 +153,3 @@ async def until_handover(client: KeyValue, ahead: bytes, own: bytes, revision: i
                 if event.key == ahead:
                     is_rewritten = True
     return False
-
-
-async def until_put(client: KeyValue, start: bytes, end: bytes, revision: int) -> None:
-    """Wait for a put in `[start, end)` after `revision`, or until that history is compacted."""
-    with suppress(Compacted):
-        async with _watch(client, start, end, from_revision=revision + 1, only="put") as watch:
-            async for _ in watch:
-                return

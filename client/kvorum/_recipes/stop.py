@@ -2,6 +2,10 @@
 
 import asyncio
 import threading
+from collections.abc import Awaitable
+from typing import TypeVar
+
+T = TypeVar("T")
 
 STOP_POLL_SECONDS = 0.1
 """`stop` is polled, because a `threading.Event` cannot be awaited."""
@@ -19,3 +23,24 @@ def check_stop(stop: object) -> None:
 async def until_set(stop: Stop) -> None:
     while not stop.is_set():
         await asyncio.sleep(STOP_POLL_SECONDS)
+
+
+async def unless_stopped(stop: Stop, call: Awaitable[T]) -> T | None:
+    """Await `call`, but cancel it when `stop` is set. Return None if `stop` is set."""
+
+    async def poll() -> None:
+        await until_set(stop)
+        limit.reschedule(0)  # a deadline in the past cancels `call`
+
+    try:
+        async with asyncio.timeout(None) as limit:
+            polling = asyncio.create_task(poll())
+            try:
+                result = await call
+            finally:
+                polling.cancel()
+    except TimeoutError:
+        if not limit.expired():
+            raise
+        return None
+    return None if stop.is_set() else result

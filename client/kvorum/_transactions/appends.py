@@ -5,28 +5,25 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from kvorum._core.results import RECOVERED
+from kvorum._core.routing import RoutingTable
 from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
 from kvorum._io.loop_thread import close_as_error
-from kvorum._kv.new_jobs import AnyQueue, NewJob
+from kvorum._kv.new_jobs import NewJob, node_adds_jobs, plain_puts
 from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId
+from kvorum_proto.wire.queue_keys import PAYLOAD
 
 
-async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> list[Put]:
-    """Return the puts that add `jobs`. Their delays start now."""
-    times: dict[AnyQueue, int] = {}
+async def appends_of(
+    caller: Caller, table: RoutingTable, jobs: Iterable[NewJob], timeout: float
+) -> list[Put]:
+    """Return the puts that add `jobs`."""
     puts = []
-    for queue, value, delay_ms in jobs:
-        if delay_ms and queue not in times:
-            times[queue] = await queue._now_ms(timeout)
-        due_ms = times[queue] + delay_ms if delay_ms else None
-        payload, *others = queue._appends(value, due_ms)
-        # All keys of a job need the same suffix. Without `shares_suffix`, a node numbers the puts
-        # of each prefix separately. Delayed jobs have their own prefixes, so the numbers would
-        # differ.
-        for put in others:
-            put.shares_suffix = True
-        puts += [payload, *others]
+    for queue, value, options in jobs:
+        if await node_adds_jobs(caller, options, table.group_of(queue), timeout):
+            puts.append(Put(key=queue + PAYLOAD, value=value, sequential=True, job=options))
+        else:
+            puts += plain_puts(queue, value)
     return puts
 
 

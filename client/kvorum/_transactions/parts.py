@@ -323,8 +323,7 @@ class Parts:
         for put in appends:
             part = part_of(table.group_of(put.key))
             part.writes.add(put=put)
-            # A cluster that supports `shares_suffix` also supports `shares_appends`.
-            part.shares_appends |= put.shares_suffix
+            part.shares_appends = True
         return dict(sorted(parts.items()))
 
 

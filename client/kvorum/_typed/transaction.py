@@ -166,7 +166,13 @@ class TypedTransaction(Generic[T]):
         self._transaction.increment(key, by, minimum=minimum, maximum=maximum, ttl=ttl)
 
     def enqueue(
-        self, queue: AnyQueue | Blocking[AnyQueue], value: T, *, delay: Duration = 0
+        self,
+        queue: AnyQueue | Blocking[AnyQueue],
+        value: T,
+        *,
+        delay: Duration = 0,
+        group: Bytes | None = None,
+        key: Bytes | None = None,
     ) -> None:
         """Encode `value` now, and append it to `queue` when the transaction commits.
 
@@ -175,7 +181,9 @@ class TypedTransaction(Generic[T]):
             async with kv.typed(JSON).transaction() as t:
                 t.enqueue(kv.queue("greetings"), {"to": "ada"})
         """
-        self._transaction.enqueue(queue, self._codec.encode(value), delay=delay)
+        self._transaction.enqueue(
+            queue, self._codec.encode(value), delay=delay, group=group, key=key
+        )
 
     def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:
         """Delete `job` when the transaction commits.

@@ -22,6 +22,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.text.shorten import shorten
 from kvorum_proto.wire.fences import fences_in
+from kvorum_proto.wire.queue_keys import HELD, PAYLOAD
 from kvorum_proto.wire.rules import FENCE
 from kvorum_server.auth.permissions import Capability, Permissions
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
@@ -49,6 +50,10 @@ def authorize_command(
             if not put.sequential and not put.previous and permissions.may_write(put.key):
                 return None
             return _check_put(permissions, put)
+        case "add_jobs":
+            return _write(permissions, submission.add_jobs.queue + PAYLOAD)
+        case "claim":
+            return _check_write(permissions, submission.claim.queue + HELD, b"", also_reads=True)
         case "prepare":
             return _check_part(permissions, submission.prepare.part)
         case "decide":
@@ -132,11 +137,14 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
             return _read(permissions, query.get.key)
         case "range":
             return _read(permissions, query.range.key, query.range.range_end)
+        case "await_job":
+            return _read(permissions, query.await_job.queue + HELD)
         case "history":
             return _read(permissions, query.history.key, query.history.range_end)
         case "time":
             key, end = query.time.key, query.time.range_end
-            # A producer needs the current time for a delayed job, and may have only write access.
+            # A producer of release 0.8 needs the current time for a delayed job, and may have only
+            # write access.
             if not query.time.time_us and permissions.may_write(key, end):
                 return None
             return _read(permissions, key, end)

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from kvorum import KvorumError, QueueInfo
+from kvorum_proto.wire.queue_keys import STEM
 from kvorum_server.auth.subjects import subject_of
 from kvorum_server.auth.tokens import RESCUE
 from kvorum_server.gateway.backend import Backend, NodeParts
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.sdk import Inspection, Keys, RecipeKey, prefix_end
-from kvorum_server.replica.admission.space import QUEUE_PREFIX
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -98,13 +98,13 @@ class QueueSurveyor:
 
 def _prefixes(node: NodeParts) -> Iterator[RecipeKey]:
     """Yield the key prefix of each queue in the partitions that `node` leads."""
-    end = prefix_end(QUEUE_PREFIX)
+    end = prefix_end(STEM)
     for _, replica in sorted(node.manager.replicas.items()):
         partition = replica.partition
         if partition is None or not replica.is_leader:
             continue
-        start = QUEUE_PREFIX
+        start = STEM
         while key := partition.first_key(start, end):
-            name = key.removeprefix(QUEUE_PREFIX).partition(b"\x00")[0]
-            yield RecipeKey(QUEUE_PREFIX + name + b"\x00")
-            start = QUEUE_PREFIX + name + b"\x01"
+            name = key.removeprefix(STEM).partition(b"\x00")[0]
+            yield RecipeKey(STEM + name + b"\x00")
+            start = STEM + name + b"\x01"

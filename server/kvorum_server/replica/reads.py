@@ -374,6 +374,8 @@ class ReadQueue:
                 last_index, _ = replica.consensus.last
                 if read.query.HasField("time"):
                     read.query.time.now_us = responses.outbox.wall_us
+                elif read.query.HasField("await_job"):
+                    read.query.await_job.now_us = responses.outbox.wall_us
                 outcome = ahead.read(read.query, last_index)
             else:
                 budget.rows -= self._config.scan_slice_rows

@@ -7,7 +7,7 @@ import pytest
 from kvorum import DeadlineExceeded, QueueCounts
 from kvorum._recipes.queues.failure import PAYLOAD_LOST, STATE_LOST
 from kvorum._recipes.queues.inspection import LISTED_PAGE_JOBS
-from kvorum._recipes.queues.keys import digits_of
+from kvorum_proto.wire.queue_keys import digits_of
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import consume, fail
 

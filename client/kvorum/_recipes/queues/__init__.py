@@ -2,12 +2,12 @@
 
 Module        Subject
 queue         The public class `Queue`.
-keys          The keys of a job in each state. Read this module first.
+keys          The changes between the states of a job. Read `kvorum_proto.wire.queue_keys` first.
+adding        Adding jobs.
 job           The context manager that `Queue.take` returns.
+worker        The loops of `Queue.work`.
 deliveries    The start and the end of a delivery.
-claims        The assignment of free jobs to consumers.
-timer         The `timeout` and `stop` of `Queue.take`.
-schedule      The move of delayed jobs into the line when they are due.
+claims        Waiting for a job, and claiming it.
 failure       The stored record of a job's last error.
 info          The public results of `inspection` and `listing`.
 inspection    Counting and listing the jobs of a queue.

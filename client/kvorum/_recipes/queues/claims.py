@@ -1,346 +1,284 @@
-"""Give each free job of a queue to one consumer.
+"""Claim a job with one command. A consumer without a job waits in a query, and writes nothing."""
 
-A waiting consumer *registers* by adding a key to the line (see `queues.keys`). Jobs and registered
-consumers are both ordered by arrival, and the k-th consumer gets the k-th free job. Every consumer
-sees both lists, so consumers that register together claim different jobs. A consumer that finds
-free jobs and no waiting consumer claims a job without registering, which is a *direct claim*.
-
-Each claim checks that the job is still free. The preceding reads therefore need not wait for
-transactions, and a client that dies during a commit does not stop the other consumers.
-"""
-
-from asyncio import CancelledError, Future
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import aclosing
-from dataclasses import replace
+import asyncio
 from functools import partial
+from math import ceil, inf
 from typing import NamedTuple, TypeVar
 
-from kvorum._core.results import RANGE, TXN, Decoder
-from kvorum._errors import (
-    DeadlineExceeded,
-    DiskFull,
-    LimitExceeded,
-    Locked,
-    Unavailable,
-    UnknownOutcome,
-)
+from kvorum._core.results import TXN, Decoder
+from kvorum._errors import DeadlineExceeded, Locked, Stopped, Unavailable
+from kvorum._io.caller import ignore_error
 from kvorum._kv.jobs import Completion
-from kvorum._operations import prefix_end
+from kvorum._kv.levels import require_level
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.contender import Contender, Granted, NotEmpty, contend, send_grant, while_held
-from kvorum._recipes.mirror import Mirror, mirrored, read_state, until_deleted
-from kvorum._recipes.queues.keys import DIGITS, WATCHERS, Keys, match
-from kvorum._recipes.queues.schedule import FIRST_READ_SHARE
-from kvorum._recipes.queues.timer import TakeTimer
+from kvorum._recipes.contender import PAUSE_SECONDS, Contender, send_grant
+from kvorum._recipes.queues.keys import Keys
+from kvorum._recipes.stop import Stop, unless_stopped
+from kvorum._recipes.wait_timeout import timed_out
+from kvorum._types import Duration
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
+from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
+from kvorum_proto.levels import QUEUES_LEVEL
+from kvorum_proto.wire.queue_keys import digits_of
 
 T = TypeVar("T")
 
-KEYS_READ = 32
-"""The initial limit on the number of keys that a consumer reads when it searches the queue for a
-free job. If a search reaches the limit without finding a job, the `Queue` object raises its own
-limit by 50%.
-"""
-CANDIDATES = 4
-"""The number of free jobs that a direct claim tries, because concurrent consumers compete."""
-LONE_CLAIMS = 8
-"""After this many consecutive claims without a sign of another consumer, a direct claim reads and
-tries only the first job. The nodes would otherwise scan, parse and check the others in vain.
+WAIT_SECONDS_MAX = 30.0
+"""How long one query waits in the leader."""
+MARGIN_SHARE = 0.1
+"""The fraction of the client's timeout by which an outage may prolong a take's `timeout`."""
+UNCOUNTED_MAX = 3
+"""The number of interruptions of a job that do not count as failures. Without a limit, a job that
+always exceeds its worker's time limit would be delivered indefinitely.
 """
 
-_RANGE_UNLESS_LOCKED = replace(RANGE, waits_for_locks=False)
-_TXN_UNLESS_FULL = replace(TXN, waits_for_space=False)
-_Decoder = Decoder[wire.TxnResult]
+_CLAIMED: Decoder[wire.ClaimResult] = Decoder("claim", lambda result: result.claim)
+_HAS_JOB: Decoder[bool] = Decoder(
+    "await_job", lambda result: result.await_job.has_job, waits_for_locks=False, request="take"
+)
 
 
 class Taken(NamedTuple):
     contender: Contender
-    """Has the lease of the claim."""
-    token: int
-    """The fencing token, which is the revision of the claim."""
+    """Has the lease of the claim, and its fencing token."""
     job: bytes
     """The job's id, as it appears in keys."""
-    value: bytes
-    deliveries: int
+    claim: wire.ClaimResult
     completion: Completion
-    has_payload: bool
-    """False if the key of the payload is lost. `value` is then empty."""
+    clock_offset: float
+    """The leader's Unix time minus the client's clock, in seconds."""
+
+
+def raise_if_stopped(stop: Stop | None) -> None:
+    if stop is not None and stop.is_set():
+        raise _stopped()
+
+
+def _stopped() -> Stopped:
+    return Stopped("no job was taken, because the event 'stop' is set")
+
+
+class Wait:
+    """The `timeout` and `stop` of one take. The timeout starts when the take finds no job."""
+
+    def __init__(self, name: str, seconds: float | None, stop: Stop | None) -> None:
+        self._name = name
+        self._seconds = inf if seconds is None else seconds
+        self.stop = stop
+        self.has_begun = False
+        self.deadline = inf
+        self.round_trip = 0.0
+        self._started_at = asyncio.get_running_loop().time()
+
+    def begin(self) -> None:
+        if not self.has_begun:
+            now = asyncio.get_running_loop().time()
+            self.has_begun = True
+            self.deadline = now + self._seconds
+            self.round_trip = now - self._started_at
+
+    @property
+    def remaining(self) -> float:
+        return self.deadline - asyncio.get_running_loop().time()
+
+    def expire(self, grace_seconds: float = 0.0) -> None:
+        """Raise `DeadlineExceeded` if the deadline has passed by `grace_seconds`."""
+        if self.remaining <= -grace_seconds:
+            raise timed_out(DeadlineExceeded, f"no job arrived in {self._name}", self._seconds)
 
 
 class Claims:
+    """The claims of one `Queue` object."""
+
     def __init__(self, client: RecipeClient, keys: Keys, ttl_ms: int) -> None:
         self._client = client
         self._keys = keys
         self._ttl_ms = ttl_ms
-        self._keys_read = KEYS_READ
-        self._expects_free_job = True
-        """Whether to try a direct claim first. It is False after a take had to wait, because the
-        attempt would probably waste a read.
-        """
-        self._lone_claims = 0
+        self.expects_job = True
+        """Whether a take starts with a claim. After a wait, that would probably waste a write."""
 
-    async def claim(self, timer: TakeTimer) -> Taken | None:
-        """Claim a job, and leave `timer` paused. Return None if the lease is lost."""
-        timer.resume()
-        schedule = self._client.schedules.of(self._keys)
-        await schedule.check()
-        taken = await self._take_directly(timer) if self._expects_free_job else None
-        if taken is None:
-            self._expects_free_job = False
-            timer.resume()
-            with schedule.watching() as report_position:
-                taken = await self._take_in_turn(timer, report_position)
-        if taken is not None and not taken.contender.is_held:  # another consumer may get the job
-            kept_lease = taken.contender.kept_lease
-            self._withdraw([taken.job], kept_lease.lease)
-            self._client.leases.revocations.start(kept_lease.group, kept_lease.lease)
-            return None
-        return taken
-
-    async def _take_directly(self, timer: TakeTimer) -> Taken | None:
-        """Claim a free job with one read and one write. Return None if the caller must register."""
-        client = self._client
-        keys = self._keys
-        try:
-            lines = await self._read_line()
-        except (Unavailable, DeadlineExceeded, Locked):
-            return None
-        # This consumer has no key, so pass one that sorts after those of all registered consumers.
-        jobs, waiting = match(lines, prefix_end(keys.consumer))
-        if waiting or not jobs:
-            return None
-        # A consumer that registers from now on is behind this one, so the claim ignores it.
-        lease = client.leases.new_id()
-        candidates = jobs[:CANDIDATES]
-        undo = partial(self._withdraw, candidates, lease)
-
-        def send(worker: bytes, decoder: _Decoder) -> Awaitable[Granted]:
-            batch = CommandBatch()
-            txn = None
-            for job in candidates:
-                # Each claim is the failure branch of the previous one, so at most one succeeds.
-                txn = batch.submissions.add().txn if txn is None else txn.failure.add().txn
-                self._start_claim(txn, job)
-                txn.success.add(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=self._ttl_ms))
-                txn.success.add(put=wire.Put(key=keys.held + job, value=worker, lease=lease))
-            return send_grant(client.leases, keys.held, batch, lease, self._ttl_ms, undo, decoder)
-
-        timer.pause()
-        try:
-            holder, results, depth = await self._send_with_name(send)
-        except (NotEmpty, LimitExceeded):
-            self._lone_claims = 0
-            # Other consumers were faster, or the nested claims exceed the cluster's limits on the
-            # size of a txn. A registered consumer sends one claim at a time.
-            return None
-        except (DeadlineExceeded, Locked):
-            timer.begin()  # a stalled transaction must not suspend the caller's timeout
-            return None
-        self._lone_claims = 0 if depth else self._lone_claims + 1
-        return self._taken(holder, holder.token, candidates[depth], results)
-
-    async def _read_line(self) -> Mirror:
-        """Read the front of the line for a direct claim."""
-        client = self._client
-        seconds = FIRST_READ_SHARE * client.caller.seconds(None)
-        read = partial(read_state, client, self._keys.lines, timeout=seconds, ignores_locks=True)
-        was_alone = self._lone_claims >= LONE_CLAIMS
-        lines = await read(limit=1 if was_alone else self._keys_read)
-        # The keys of waiting consumers and of claims sort before those of the jobs.
-        if lines and min(lines) < self._keys.job:
-            self._lone_claims = 0
-            if was_alone:
-                lines = await read(limit=self._keys_read)
-        return lines
-
-    async def _take_in_turn(
-        self, timer: TakeTimer, report_position: Callable[[int], None]
-    ) -> Taken | None:
-        """Register as a consumer, and wait for a job. Return None if the lease is lost first."""
-        leases = self._client.leases
-        started_at = leases.now()
-        contender = await contend(leases, self._keys.consumer, ttl_ms=self._ttl_ms)
-        round_trip = leases.now() - started_at
-        timer.expects_job = partial(self._expects_job, contender, timer, started_at, round_trip)
-
-        async def wait() -> Taken | None:
-            timer.resume()
-            try:
-                return await self._wait(contender, timer, report_position)
-            except (DeadlineExceeded, Locked):
-                timer.begin()  # as in `_take_directly`
-                raise
-
-        try:
-            taken = await while_held(contender, wait)
-        except BaseException as error:
-            contender.abandon()
-            if isinstance(error, UnknownOutcome):
-                raise Unavailable(f"could not take a job from the queue: {error}") from error
-            raise
-        if taken is None:
-            contender.lose()
-        return taken
-
-    async def _wait(
-        self, contender: Contender, timer: TakeTimer, report_position: Callable[[int], None]
-    ) -> Taken | None:
-        """Wait for the job of `contender`, and claim it. Return None if its key is deleted."""
-        is_direct = True  # whether a direct claim would have succeeded too
+    async def next(self, wait: Wait) -> Taken:
+        """Wait for a job and claim it. Neither the timeout nor `stop` interrupts a claim."""
+        is_offered = self.expects_job or await self._has_job(wait)
         while True:
-            keys_read = self._keys_read  # other tasks may increase it during the loop
-            async with aclosing(
-                mirrored(self._client, self._keys.lines, limit=keys_read, ignores_locks=True)
-            ) as mirror:
-                async for lines in mirror:
-                    jobs, ahead = match(lines, contender.key)
-                    report_position(len(ahead))
-                    if ahead or not jobs:
-                        is_direct = False
-                    if jobs:
-                        timer.pause()
-                        taken = await self._claim(contender, jobs[0])
-                        if taken is not None:
-                            self._expects_free_job = is_direct
-                            return taken
-                        timer.resume()
-                    # Events cannot reveal the jobs beyond the keys read, so read again.
-                    may_be_truncated = len(lines) >= keys_read
-                    # Consumer keys sort before job keys. If a job was read but the key of
-                    # `contender` was not, that key was deleted, and reading more keys cannot find
-                    # it.
-                    needs_more_keys = not jobs or contender.key in lines
-                    if may_be_truncated and needs_more_keys:
-                        break
-                    if not jobs:
-                        timer.begin()
-                        if len(ahead) >= WATCHERS:
-                            break
-                    if contender.key not in lines:
-                        return None
-            if jobs:  # another consumer was faster
-                continue
-            if len(lines) >= keys_read:
-                self._keys_read = max(self._keys_read, keys_read + keys_read // 2)
-            else:
-                # Sleep until the consumer that is `WATCHERS` positions ahead has stopped waiting.
-                key = ahead[-WATCHERS]
-                async with timer.sleeping():
-                    await until_deleted(self._client, key, key, lines.revision)
+            if is_offered:
+                raise_if_stopped(wait.stop)
+                try:
+                    if taken := await self.claim():
+                        return taken
+                except (Unavailable, DeadlineExceeded, Locked) as error:
+                    if not (wait.has_begun or isinstance(error, Locked)):
+                        raise
+                    wait.begin()
+                    wait.expire()
+                self.expects_job = False
+            wait.begin()
+            if wait.stop is None:
+                await self._until_offered(wait)
+            elif await unless_stopped(wait.stop, self._until_offered(wait)) is None:
+                raise _stopped()
+            # Other consumers may keep winning the jobs.
+            wait.expire(self._client.caller.seconds(None))
+            is_offered = True
 
-    async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Replace the key of `contender` with a claim on `job`.
+    async def _has_job(self, wait: Wait) -> bool:
+        """Check for a job without waiting, which also reports an outage at the start of a take."""
+        try:
+            self.expects_job = await self._await_job(0.0, None)
+        except Locked:
+            return False
+        except DeadlineExceeded as error:  # the application would take it for the end of its wait
+            raise Unavailable(f"could not check the queue for a job: {error}") from error
+        return self.expects_job
 
-        Return None if that key has been deleted, or `job` is no longer free.
-        """
+    async def _until_offered(self, wait: Wait) -> bool:
+        """Return True once the leader has a job for this consumer, or raise at the deadline."""
+        timeout = self._client.caller.seconds(None)
+        while True:
+            seconds = min(max(0.0, wait.remaining), WAIT_SECONDS_MAX)
+            # The query must fail quickly in an outage, but succeed on a slow link.
+            margin = min(MARGIN_SHARE * timeout + 2 * wait.round_trip, timeout)
+            try:
+                if await self._await_job(seconds, seconds + margin):
+                    return True
+                wait.expire()
+            except Locked:  # the transaction that adds a job may already have committed
+                wait.expire(timeout)
+                await asyncio.sleep(PAUSE_SECONDS)
+            except (Unavailable, DeadlineExceeded):
+                wait.expire()
+                await asyncio.sleep(PAUSE_SECONDS)
+
+    async def _await_job(self, seconds: float, timeout: float | None) -> bool:
+        caller = self._client.caller
+        query = Query()
+        query.await_job.queue = self._keys.prefix
+        query.await_job.wait_ms = ceil(seconds * 1000)
+        route = caller.route(await caller.table("take", None), self._keys.prefix)
+        return await caller.query(route, query, _HAS_JOB, timeout)
+
+    async def claim(self) -> Taken | None:
+        """Claim a job if one is free."""
+        leases = self._client.leases
+        caller = self._client.caller
         keys = self._keys
-        lease = contender.kept_lease.lease
-
-        def send(worker: bytes, decoder: _Decoder) -> Awaitable[wire.TxnResult]:
-            batch = CommandBatch()
-            txn = batch.submissions.add().txn
-            self._start_claim(txn, job)
-            txn.compares.add(key=contender.key, lease=lease)
-            # Other consumers receive these changes as separate watch events, in this order. If the
-            # delete came first, the next consumer would try to claim the same job.
-            txn.success.add(put=wire.Put(key=keys.held + job, value=worker, lease=lease))
-            txn.success.add().delete.key = contender.key
-            return self._client.caller.command_on(keys.job, batch, decoder, None)
-
-        try:
-            result = await self._send_with_name(send)
-        except (CancelledError, UnknownOutcome):
-            self._withdraw([job], lease)
-            raise
-        if not result.succeeded:
+        if caller.dispatcher.directory.level < QUEUES_LEVEL:
+            await require_queues_level(self._client, keys, "taking a job", None)
+        lease = leases.new_id()
+        batch = CommandBatch()
+        command = batch.submissions.add().claim
+        command.queue, command.lease, command.ttl_ms = keys.prefix, lease, self._ttl_ms
+        command.worker = caller.environment.process().encode(errors="backslashreplace")
+        undo = partial(self._undo, lease)
+        claim, keep = await send_grant(
+            leases, keys.prefix, batch, _CLAIMED, lease, self._ttl_ms, _has_granted, undo
+        )
+        if not claim.job:
             return None
-        return self._taken(contender, result.revision, job, result.results)
+        job = digits_of(claim.job)
+        contender = Contender(leases, keys.held + job, claim.revision, (), keep)
+        clock_offset = claim.time_us / 1e6 - caller.environment.clock()
+        taken = Taken(contender, job, claim, Completion(keys.of_running(job)), clock_offset)
+        if not contender.is_held:  # another consumer may get the job
+            self.withdraw(taken)
+            return None
+        # Closing the client during the delivery is an interruption, not a failure of the job.
+        contender.kept_lease.before_close = partial(self.uncount, taken)
+        return taken
 
-    async def _send_with_name(self, send: Callable[[bytes, _Decoder], Awaitable[T]]) -> T:
-        """Call `send` with the value of the claim's key, which names this worker if possible."""
-        worker = self._client.caller.environment.process().encode(errors="backslashreplace")
-        try:
-            return await send(worker, _TXN_UNLESS_FULL)
-        except DiskFull:
-            # Over its storage quota, a node accepts a claim only if the key has no value.
-            return await send(b"", TXN)
+    def withdraw(self, taken: Taken) -> None:
+        """Free a job that the application has not seen, so that its delivery does not count."""
+        kept_lease = taken.contender.kept_lease
+        kept_lease.before_close = None
+        self._undo(kept_lease.lease)
+        self._client.leases.forget(kept_lease)
+        self._client.leases.revocations.start(kept_lease.group, kept_lease.lease)
 
-    def _withdraw(self, jobs: Sequence[bytes], lease: int) -> None:
-        """Undo in the background the claim that `lease` may have on one of `jobs`.
+    def _undo(self, lease: int) -> None:
+        """Undo in the background the claim that `lease` may have."""
+        claim = wire.Claim(queue=self._keys.prefix, lease=lease, withdraws=True)
+        self._send_and_forget(Submission(claim=claim), _CLAIMED)
 
-        The job was never handed to the application, so its delivery must not count.
-        """
-        for job in jobs:
-            self.uncount(job, lease)
-
-    def uncount(
-        self, job: bytes, lease: int, *conditions: wire.Compare
-    ) -> Future[wire.TxnResult] | None:
-        """Free `job` and decrement its deliveries, if `lease` has claimed it and `conditions` hold.
+    def uncount(self, taken: Taken) -> asyncio.Future[wire.TxnResult] | None:
+        """Free an interrupted job and undo its delivery, unless that exceeds `UNCOUNTED_MAX`.
 
         The txn outlives the calling task. Return its future, or None if it cannot be sent.
         """
-        caller = self._client.caller
-        keys = self._keys
-        table = caller.dispatcher.table
-        if table is None:  # the client was closed or forked
-            return None
+        keys, job = self._keys, taken.job
         command = Submission()
         txn = command.txn
-        txn.compares.add(key=keys.held + job, lease=lease)
-        txn.compares.extend(conditions)
+        txn.compares.add(key=keys.held + job, lease=taken.contender.kept_lease.lease)
+        # Every claim adds 1 to the counter's value and version. Undoing a claim subtracts 1 from
+        # the value, and adds 1 to the version. The version therefore exceeds the value,
+        # `deliveries`, by 2 for each claim that was undone.
+        version_max = taken.claim.deliveries + 2 * UNCOUNTED_MAX
+        txn.compares.add(key=keys.deliveries + job, relation=wire.Compare.LESS, version=version_max)
         txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=-1))
         # Without the claim, a retry fails its compare and cannot decrement the count again.
         txn.success.add().delete.key = keys.held + job
-        return caller.send_and_forget(caller.route(table, keys.job), command, TXN)
+        return self._send_and_forget(command, TXN)
 
-    async def _expects_job(
-        self, contender: Contender, timer: TakeTimer, waiting_since: float, round_trip: float
-    ) -> bool:
-        """Return whether a job is free for `contender`, or may be about to enter the line."""
-        client = self._client
-        keys = self._keys
-        # The reads must fail quickly in an outage, but succeed on a slow link.
-        timeout = client.caller.seconds(None)
-        seconds = min(FIRST_READ_SHARE * timeout + 2 * round_trip, timeout)
-        # Check the schedule first, because the reads miss a job that enters the line after them.
-        is_moving = await client.schedules.of(keys).may_have_due_jobs(waiting_since)
-        # This range is above all job ids, so it has no keys. A transaction that is adding a job
-        # locks the range, and the read then fails with `Locked`.
-        query = Query()
-        query.range.key, query.range.range_end = keys.job + b"f" * DIGITS, prefix_end(keys.job)
-        route = client.caller.dispatcher.route(contender.kept_lease.group)
+    def _send_and_forget(
+        self, command: Submission, decoder: Decoder[T]
+    ) -> asyncio.Future[T] | None:
+        caller = self._client.caller
+        table = caller.dispatcher.table
+        if table is None:  # the client was closed or forked
+            return None
+        return caller.send_and_forget(caller.route(table, self._keys.prefix), command, decoder)
+
+
+def _has_granted(claim: wire.ClaimResult) -> bool:
+    return claim.job != 0
+
+
+class NextClaim:
+    """The claim that a loop of `Queue.work` sends together with the end of its previous job."""
+
+    def __init__(self, claims: Claims, stop: Stop) -> None:
+        self._claims = claims
+        self._stop = stop
+        self._task: asyncio.Task[Taken | None] | None = None
+
+    def start(self) -> None:
+        if self._claims.expects_job and not self._stop.is_set():
+            self._task = asyncio.create_task(self._claims.claim(), name="kvorum claim")
+            self._task.add_done_callback(ignore_error)
+
+    async def take(self) -> Taken | None:
+        """Return the job of the claim that `start` has sent, if there is one and it is held."""
+        task = self._task
+        if task is None:
+            return None
         try:
-            await client.caller.query(route, query, _RANGE_UNLESS_LOCKED, seconds)
-        except Locked:
-            return True
-        keys_read = self._keys_read
-        lines = await read_state(
-            client, keys.lines, limit=keys_read, timeout=seconds, ignores_locks=True
-        )
-        jobs, _ahead = match(lines, contender.key)
-        if jobs or len(lines) >= keys_read:  # a job may also be beyond the keys read
-            timer.wake()  # a consumer behind the first `WATCHERS` does not see new jobs
-            return True
-        return is_moving
+            await asyncio.shield(task)
+        except BaseException:
+            self.discard()
+            raise
+        self._task = None
+        taken = task.result()
+        if taken is None:
+            self._claims.expects_job = False
+        return taken
 
-    def _start_claim(self, txn: wire.Txn, job: bytes) -> None:
-        """Make `txn` require that `job` is free, count the delivery and read the payload."""
-        keys = self._keys
-        txn.compares.add(key=keys.job + job, relation=wire.Compare.GREATER, version=0)
-        txn.compares.add(key=keys.held + job, version=0)
-        increment = txn.success.add().increment
-        increment.key, increment.by = keys.deliveries + job, 1
-        txn.success.add().range.key = keys.payload + job
+    def discard(self) -> None:
+        task, self._task = self._task, None
+        if task is None:
+            return
+        if task.done():
+            self._withdraw(task)
+        else:  # a cancellation could not undo a claim that is applied late
+            task.add_done_callback(self._withdraw)
 
-    def _taken(
-        self, contender: Contender, token: int, job: bytes, results: Sequence[Result]
-    ) -> Taken:
-        """Decode the `results` of a successful claim."""
-        deliveries = results[0].increment.value
-        payloads = results[1].range.items
-        value = payloads[0].value if payloads else b""
-        completion = Completion(self._keys.of_running(job))
-        return Taken(contender, token, job, value, deliveries, completion, bool(payloads))
+    def _withdraw(self, task: asyncio.Task[Taken | None]) -> None:
+        if not task.cancelled() and task.exception() is None and (taken := task.result()):
+            self._claims.withdraw(taken)
+
+
+async def require_queues_level(
+    client: RecipeClient, keys: Keys, action: str, timeout: Duration | None
+) -> None:
+    caller = client.caller
+    table, timeout = await caller.connect("queue", timeout)
+    deadline = asyncio.get_running_loop().time() + caller.seconds(timeout)
+    await require_level(caller, QUEUES_LEVEL, action, table.group_of(keys.prefix), deadline)

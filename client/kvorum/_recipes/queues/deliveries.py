@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 
 from kvorum._core.results import TXN
 from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, UnknownOutcome
@@ -18,14 +17,12 @@ from kvorum._interrupts import is_from_signal_handler
 from kvorum._io.tracing import traced
 from kvorum._operations import Delete, Increment, Operation, as_timeout, write_operation
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.queues.claims import Claims, Taken
+from kvorum._recipes.queues.claims import Claims, NextClaim, Taken, Wait, raise_if_stopped
 from kvorum._recipes.queues.failure import PAYLOAD_LOST, encode_failure, text_of
 from kvorum._recipes.queues.keys import Keys
-from kvorum._recipes.queues.schedule import leader_time_ms
-from kvorum._recipes.queues.timer import TakeTimer
 from kvorum._recipes.stop import Stop
 from kvorum._types import Duration
-from kvorum_proto.command_pb2 import CommandBatch, Compare, TxnResult
+from kvorum_proto.command_pb2 import CommandBatch
 from kvorum_proto.runtime.backoff import backoff
 
 PAUSE_MS_MAX = 600_000
@@ -33,10 +30,6 @@ PAUSE_MS_MAX = 600_000
 JITTER_SHARE = 0.25
 """The largest random addition to a pause, as a fraction of that pause."""
 UNFINISHED = "the job has used its deliveries; its last consumer may have crashed"
-UNCOUNTED_MAX = 3
-"""The number of interruptions of a job that do not count as failures. Without a limit, a job that
-always exceeds its worker's time limit would be delivered indefinitely.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +50,24 @@ class RetryPolicy:
 
 @traced("queue.", "client.caller", finish="queue.acknowledge", take=None, give_back=None)
 class Deliveries:
+    """The deliveries of one `Queue` object, with its options."""
+
     def __init__(
-        self, client: RecipeClient, name: str, keys: Keys, ttl_ms: int, policy: RetryPolicy
+        self,
+        client: RecipeClient,
+        name: str,
+        keys: Keys,
+        ttl_ms: int,
+        policy: RetryPolicy,
+        *,
+        cancel_on_loss: bool,
     ) -> None:
         self.client = client
         self.name = name
         self.keys = keys
         self.policy = policy
-        self._claims = Claims(client, keys, ttl_ms)
+        self.cancel_on_loss = cancel_on_loss
+        self.claims = Claims(client, keys, ttl_ms)
 
     def check_client(self, caller: object) -> None:
         if caller is not self.client.caller:
@@ -73,38 +76,36 @@ class Deliveries:
                 "transaction's client"
             )
 
-    async def take(self, timeout: Duration | None, stop: Stop | None) -> Taken:
+    async def take(
+        self, timeout: Duration | None, stop: Stop | None, next_claim: NextClaim | None
+    ) -> Taken:
         """Wait for a job that has its payload and a delivery left, and claim it."""
-        caller = self.client.caller
-        policy = self.policy
-        seconds = None if timeout is None else as_timeout(timeout)
-        timer = TakeTimer(seconds, caller.seconds(None), stop)
-        async with timer.running(f"no job arrived in {self.name}"):
-            while True:
-                taken = await self._claims.claim(timer)
-                if taken is None:  # the lease was lost, so register again
-                    continue
-                # A consumer that crashes cannot apply `deliveries_max`, so the next claim checks
-                # the limit too.
-                if taken.has_payload and not 0 < policy.deliveries_max < taken.deliveries:
-                    break
-                await self._give_up(taken)
-        kept_lease = taken.contender.kept_lease
-        # Closing the client during the delivery is an interruption, not a failure of the job.
-        kept_lease.before_close = partial(
-            self._uncount, taken.job, kept_lease.lease, taken.deliveries
-        )
-        return taken
+        wait = Wait(self.name, None if timeout is None else as_timeout(timeout), stop)
+        while True:
+            taken = None if next_claim is None else await next_claim.take()
+            if taken is None:
+                raise_if_stopped(stop)
+                taken = await self.claims.next(wait)
+            is_stopped = stop is not None and stop.is_set()
+            if is_stopped or not taken.contender.is_held:
+                self.claims.withdraw(taken)
+                continue
+            # A consumer that crashes cannot apply `deliveries_max`, so the next claim checks the
+            # limit too.
+            is_exhausted = 0 < self.policy.deliveries_max < taken.claim.deliveries
+            if taken.claim.HasField("payload") and not is_exhausted:
+                return taken
+            await self._give_up(taken)
 
     async def _give_up(self, taken: Taken) -> None:
         """Mark a job as failed, because its payload is lost or it exceeds `deliveries_max`."""
         caller = self.client.caller
+        taken.contender.kept_lease.before_close = None
         uncount = Increment(self.keys.deliveries + taken.job, -1)
         try:
-            if taken.has_payload:
-                now_ms = await leader_time_ms(caller, self.keys, None)
+            if taken.claim.HasField("payload"):
                 # The job has failed in another worker, whose name was deleted with its claim.
-                failure = encode_failure(UNFINISHED, None, now_ms)
+                failure = encode_failure(UNFINISHED, None, self._leader_time_ms(taken))
             else:
                 # This record has no time, because the time of the loss is unknown.
                 failure = PAYLOAD_LOST.encode()
@@ -130,47 +131,36 @@ class Deliveries:
         """Apply the policy to a job whose delivery has ended with `error`."""
         if not taken.contender.is_held:
             return
-        kept_lease = taken.contender.kept_lease
-        kept_lease.before_close = None
+        taken.contender.kept_lease.before_close = None
         # The caller is about to raise `error`, which a failure here must not replace.
         with suppress(KvorumError):
             if _is_cancellation(error):
-                response = self._uncount(taken.job, kept_lease.lease, taken.deliveries)
+                response = self.claims.uncount(taken)
                 if response is None:
                     return
                 await asyncio.wait([response])  # a second cancellation does not cancel the txn
                 if response.result().succeeded:
                     return
-            if changes := await self._after(taken, error):
+            if changes := self._after(taken, error):
                 await self._end(taken, changes)
-                self.client.schedules.of(self.keys).invalidate()
 
-    async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
+    def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
         """Return the changes to a job after `error`; none if the job just becomes free."""
         policy = self.policy
-        is_last = 0 < policy.deliveries_max <= taken.deliveries
+        is_last = 0 < policy.deliveries_max <= taken.claim.deliveries
         if not (is_last or policy.delay_ms):
             return []
         environment = self.client.caller.environment
-        now_ms = await leader_time_ms(self.client.caller, self.keys, None)
+        now_ms = self._leader_time_ms(taken)
         failure = encode_failure(text_of(error), environment.process(), now_ms)
         if is_last:
             return self.keys.fail(taken.job, failure)
         jitter = 1 + JITTER_SHARE * environment.randomness.random()
-        pause_ms = round(policy.pause_ms(taken.deliveries) * jitter)
+        pause_ms = round(policy.pause_ms(taken.claim.deliveries) * jitter)
         return self.keys.delay(taken.job, now_ms + pause_ms, failure)
 
-    def _uncount(self, job: bytes, lease: int, deliveries: int) -> asyncio.Future[TxnResult] | None:
-        """Call `Claims.uncount` for an interrupted delivery, with the limit `UNCOUNTED_MAX`."""
-        # Every claim adds 1 to the counter's value and version. Undoing a claim subtracts 1 from
-        # the value, and adds 1 to the version. The version therefore exceeds the value,
-        # `deliveries`, by 2 for each claim that was undone.
-        is_below_limit = Compare(
-            key=self.keys.deliveries + job,
-            relation=Compare.LESS,
-            version=deliveries + 2 * UNCOUNTED_MAX,
-        )
-        return self._claims.uncount(job, lease, is_below_limit)
+    def _leader_time_ms(self, taken: Taken) -> int:
+        return max(0, round((self.client.caller.environment.clock() + taken.clock_offset) * 1000))
 
     async def _end(
         self, taken: Taken, changes: Sequence[Operation], timeout: float | None = None

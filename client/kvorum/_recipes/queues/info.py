@@ -10,13 +10,14 @@ from kvorum._types.keys import decode_value
 
 T = TypeVar("T")
 
-JobState: TypeAlias = Literal["waiting", "running", "delayed", "failed"]
+JobState: TypeAlias = Literal["waiting", "running", "delayed", "blocked", "failed"]
 
 
 def check_state(state: JobState | None) -> None:
     if state is not None and state not in get_args(JobState):
         raise InvalidRequest(
-            f"state is {state!r}; it must be 'waiting', 'running', 'delayed', 'failed' or None"
+            f"state is {state!r}; it must be 'waiting', 'running', 'delayed', 'blocked', 'failed' "
+            "or None"
         )
 
 
@@ -32,7 +33,8 @@ class JobInfo:
 
     Attributes:
         id: The id that `Queue.put` returned.
-        state: "waiting", "running", "delayed" or "failed".
+        state: "waiting", "running", "delayed", "failed", or "blocked" behind an earlier job of its
+            group.
         value: The job's payload, or empty if that is lost.
         deliveries: The number of deliveries so far that count toward `deliveries_max`.
         error: The last error of a delayed or failed job, or None. If the job has lost its payload
@@ -44,6 +46,8 @@ class JobInfo:
         failed_at: When `error` was recorded, in Unix seconds, or None.
         age: The seconds since a running job was taken, or None.
         is_older: Whether `age` is only a lower bound, because the history has been compacted.
+        group: The job's group, or None.
+        key: The job's key, or None.
     """
 
     id: int
@@ -57,6 +61,8 @@ class JobInfo:
     failed_at: float | None = None
     age: float | None = None
     is_older: bool = False
+    group: bytes | None = None
+    key: bytes | None = None
 
     @property
     def text(self) -> str:
@@ -88,12 +94,16 @@ class QueueCounts:
     Returned by `Queue.counts`; users do not construct it.
 
     Attributes:
-        waiting: The jobs that a consumer can take now.
+        waiting: The jobs that a consumer can take now, unless the queue is paused.
         running: The jobs that consumers hold.
         delayed: The jobs that are not due yet, and due jobs for which no consumer has checked yet.
         failed: The jobs that are not delivered again, because they have reached `deliveries_max`
             or a consumer has found their payload lost.
         consumers: The consumers that are waiting for a job.
+        blocked: The jobs that wait for an earlier job of their group.
+        halted: The groups that have a failed job, and do not continue until that is retried or
+            removed.
+        paused: Whether the queue is paused.
     """
 
     waiting: int
@@ -101,11 +111,14 @@ class QueueCounts:
     delayed: int
     failed: int
     consumers: int
+    blocked: int = 0
+    halted: int = 0
+    paused: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class QueueInfo:
-    """A queue that has jobs or waiting consumers.
+    """A queue that has jobs or is paused.
 
     Returned by `AsyncClient.queues`; users do not construct it.
 

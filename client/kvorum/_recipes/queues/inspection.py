@@ -19,14 +19,16 @@ from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.queues.failure import PAYLOAD_LOST, STATE_LOST, decode_failure
 from kvorum._recipes.queues.info import JobInfo, JobState, QueueCounts, QueueInfo
-from kvorum._recipes.queues.keys import DIGITS, Keys, digits_of
+from kvorum._recipes.queues.keys import Keys
 from kvorum._types import Duration, Item, ScanResult
-from kvorum_proto.command_pb2 import HistoryQuery, Query, Range, TimeQuery, TimeResult
+from kvorum_proto.command_pb2 import HistoryQuery, JobOptions, Query, Range, TimeQuery, TimeResult
+from kvorum_proto.wire.queue_keys import DIGITS, NEVER, digits_of
 
 T = TypeVar("T")
 
 LISTED_PAGE_JOBS = 32
 """A listing reads small pages, because it includes the payloads, by default up to 1.5 MiB each."""
+FILTERED_PAGE_JOBS = 512
 OLDEST_CANDIDATES = 32
 """The number of jobs at the front of the line among which the oldest is sought. The first job need
 not be the oldest, because a retried job enters the line again at its former position.
@@ -39,7 +41,7 @@ class Age(NamedTuple):
 
 
 class _JobItems(NamedTuple):
-    """The keys of one job, in the order of `Keys.stored`, and its claim."""
+    """The keys of one job, in the order of `Keys.stored`, its claim and its options."""
 
     payload: Item | None
     in_line: Item | None
@@ -47,6 +49,7 @@ class _JobItems(NamedTuple):
     failed: Item | None
     counter: Item | None
     claim: Item | None
+    options: Item | None
 
     @property
     def has_state(self) -> bool:
@@ -68,13 +71,24 @@ class Inspection:
 
     async def counts(self) -> QueueCounts:
         keys = self.keys
-        pages = await self._read(
-            Range(key=prefix, range_end=prefix_end(prefix), count_only=True)
-            for prefix in (keys.job, keys.held, keys.delayed, keys.failed, keys.consumer)
+        in_line, running, delayed, failed, consumers, members, paused = await self._count(
+            keys.job, keys.held, keys.delayed, keys.failed, keys.consumer, keys.members, keys.paused
         )
-        in_line, running, delayed, failed, consumers = (page.count for page in pages)
-        # The counts are separate reads, so `running` may exceed `in_line`.
-        return QueueCounts(max(0, in_line - running), running, delayed, failed, consumers)
+        # The counts are separate reads, so they may contradict each other.
+        waiting = max(0, in_line - running)
+        blocked = halted = 0
+        if members:
+            scheduled, halted = await self._count(keys.later, keys.halted)
+            blocked = min(members, max(0, delayed - scheduled))
+        return QueueCounts(
+            waiting, running, delayed - blocked, failed, consumers, blocked, halted, bool(paused)
+        )
+
+    async def _count(self, *prefixes: bytes) -> list[int]:
+        pages = await self._read(
+            Range(key=prefix, range_end=prefix_end(prefix), count_only=True) for prefix in prefixes
+        )
+        return [page.count for page in pages]
 
     async def summary(self, name: bytes) -> QueueInfo:
         counts = await self.counts()
@@ -151,7 +165,7 @@ class Inspection:
         """Yield up to `limit` jobs in `state`, ordered by id. A `limit` of 0 yields all."""
         listed = 0
         page_size = LISTED_PAGE_JOBS
-        if limit and state != "waiting":  # `_ids` drops the running jobs from "waiting" pages
+        if limit and state in (None, "running", "failed"):  # `_ids` filters the other pages
             page_size = min(limit, page_size)
         async for jobs in self._ids(state, page_size):
             page = [job for job in await self.describe(jobs) if state in (None, job.state)]
@@ -161,10 +175,13 @@ class Inspection:
             listed += len(page)
             yield page
 
-    async def _ids(self, state: JobState | None, page_size: int) -> AsyncIterator[list[bytes]]:
+    async def _ids(
+        self, state: JobState | None, page_size: int, *, follows_changes: bool = True
+    ) -> AsyncIterator[list[bytes]]:
         """Yield pages of ids that include the jobs in `state`, but no job that is added later.
 
-        Each page is a new read, so a slow caller cannot run into a compaction.
+        Each page is a new read, so a slow caller cannot run into a compaction. Without
+        `follows_changes`, a job that starts to wait during the call is omitted.
         """
         keys = self.keys
         prefixes = {
@@ -172,17 +189,25 @@ class Inspection:
             "waiting": (keys.job,),
             "running": (keys.held,),
             "delayed": (keys.delayed,),
+            "blocked": (keys.delayed,),
             "failed": (keys.failed,),
         }[state]
+        keys_only = state not in ("delayed", "blocked")  # these share their state key
+        limit = page_size if keys_only else FILTERED_PAGE_JOBS
         start, end = b"", b"f" * DIGITS
         while start < end:
             pages = await self._read(
-                Range(key=prefix + start, range_end=prefix + end, limit=page_size, keys_only=True)
+                Range(key=prefix + start, range_end=prefix + end, limit=limit, keys_only=keys_only)
                 for prefix in prefixes
             )
             # A job's id is the revision that added it, so the first page sets the end of the range.
             end = min(end, digits_of(max(page.revision for page in pages) + 1))
-            found = sorted({item.key[-DIGITS:] for page in pages for item in page.items})
+            items = [item for page in pages for item in page.items]
+            if not keys_only:
+                items = [item for item in items if (item.value == NEVER) == (state == "blocked")]
+            elif state == "waiting" and not follows_changes:
+                items = [item for item in items if digits_of(item.mod_revision) < end]
+            found = sorted({item.key[-DIGITS:] for item in items})
             unread = [
                 page.next_key.removeprefix(prefix)
                 for prefix, page in zip(prefixes, pages, strict=True)
@@ -225,7 +250,7 @@ class Inspection:
         return list(described.values())
 
     async def _items(self, jobs: list[bytes]) -> dict[bytes, _JobItems]:
-        prefixes = *self.keys.stored, self.keys.held
+        prefixes = *self.keys.stored, self.keys.held, self.keys.options
         pages = await self._read(Range(key=prefix + job) for job in jobs for prefix in prefixes)
         items = {item.key: item for page in pages for item in page.items}
         return {job: _JobItems(*(items.get(prefix + job) for prefix in prefixes)) for job in jobs}
@@ -240,6 +265,8 @@ def _job_info(job: bytes, items: _JobItems) -> JobInfo:
     if items.failed is not None:
         state = "failed"
         record = items.failed.value
+    elif items.delayed is not None and items.delayed.value == NEVER:
+        state = "blocked"
     elif items.delayed is not None:
         state = "delayed"
         record = items.delayed.value[DIGITS:]
@@ -259,4 +286,8 @@ def _job_info(job: bytes, items: _JobItems) -> JobInfo:
     else:
         value = items.payload.value
     worker = holder or worker
-    return JobInfo(int(job, 16), state, value, deliveries, error, due, lease, worker, failed_at)
+    info = JobInfo(int(job, 16), state, value, deliveries, error, due, lease, worker, failed_at)
+    if items.options is None:
+        return info
+    options = JobOptions.FromString(items.options.value)
+    return replace(info, group=options.group or None, key=options.key or None)

@@ -14,8 +14,8 @@ from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.recipe import untagged
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import Query
+from kvorum_proto.wire.queue_keys import STEM
 
-STEM = b"\x00queue\x00"
 CONCURRENT_QUEUES = 16
 
 

@@ -15,9 +15,9 @@ from kvorum._kv.fencing import Fencing
 from kvorum._operations import Compare, Delete, Field, Get, Operation, RecipeKey
 from kvorum._recipes.queues.info import JobState
 from kvorum._recipes.queues.inspection import Inspection
-from kvorum._recipes.queues.keys import DIGITS
 from kvorum._types import DeleteResult, Item
 from kvorum_proto.command_pb2 import CommandBatch
+from kvorum_proto.wire.queue_keys import DIGITS, NEVER
 
 CHANGED_PAGE_JOBS = 256
 
@@ -79,7 +79,9 @@ class Repair(Inspection):
             case "running":
                 return [exists(keys.held)]
             case "delayed":
-                return [exists(keys.delayed)]
+                return [Field("value", keys.delayed + job) != NEVER]
+            case "blocked":
+                return [Field("value", keys.delayed + job) == NEVER]
             case "failed":
                 return [exists(keys.failed)]
 
@@ -115,7 +117,7 @@ class Repair(Inspection):
         """Move a delayed `job` to the line. Return whether the job was moved."""
         key = self.keys.delayed + job
         delayed = await self.client.get(key, timeout=self.timeout)
-        if delayed is None:
+        if delayed is None or delayed.value == NEVER:
             return False
         result = await self.client.txn(
             when=[Field("mod_revision", key) == delayed.mod_revision],
@@ -133,7 +135,8 @@ class Repair(Inspection):
         `change` must check the state itself, because `_ids` may also yield jobs in other states.
         """
         changed = 0
-        async for jobs in self._ids(state, CHANGED_PAGE_JOBS):
+        # Removing a waiting job unblocks its successor, which must stay.
+        async for jobs in self._ids(state, CHANGED_PAGE_JOBS, follows_changes=False):
             outcomes = await asyncio.gather(*map(change, jobs), return_exceptions=True)
             changed += outcomes.count(True)
             if errors := [error for error in outcomes if isinstance(error, BaseException)]:

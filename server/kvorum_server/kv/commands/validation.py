@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable, MutableSequence
 from typing import Any, Final
 
 from kvorum_proto.command_pb2 import (
+    AddJobs,
+    Claim,
     Compare,
     Decide,
     Delete,
@@ -16,6 +18,7 @@ from kvorum_proto.command_pb2 import (
     Error,
     ErrorCode,
     Increment,
+    JobOptions,
     LeaseGrant,
     LeaseKeepAlive,
     Operation,
@@ -32,6 +35,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.store_pb2 import TxnRequest
 from kvorum_proto.wire.fences import FENCES_BYTES_MAX, FENCES_MAX, fences_in
+from kvorum_proto.wire.queue_keys import ADDED_JOBS_MAX, NAME_BYTES_MAX, PAYLOAD, queue_of
 from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
@@ -59,8 +63,12 @@ VALIDATED_READS_MAX: Final = 1 << 18
 many as fit in the client library's largest request (2 MiB).
 """
 
+DELAY_MS_MAX: Final = 1 << 48
+JOB_SUFFIX_BYTES: Final = 40
+"""The most that a key of a job adds to its queue's prefix, apart from a group or key."""
+
 FENCED_COMMANDS = frozenset(
-    {"put", "delete", "delete_range", "increment", "txn", "prepare", "decide"}
+    {"put", "delete", "delete_range", "increment", "txn", "add_jobs", "prepare", "decide"}
 )
 RELATIONS = frozenset(Compare.Relation.values())
 
@@ -100,6 +108,8 @@ class Validator:
             "delete_range": self._delete_range,
             "txn": self._txn,
             "increment": self._increment,
+            "add_jobs": self._add_jobs,
+            "claim": self._claim,
             "compact": _always_valid,
             "hash_state": _always_valid,
             "session_open": _always_valid,
@@ -176,6 +186,10 @@ class Validator:
         self._key(key, SEQUENTIAL_DIGITS if put.sequential else 0)
         _at_most(self._config.value_bytes_max, "value_bytes_max", len(value), "bytes of value")
         self._request(len(key) + len(value))
+        if put.HasField("job"):
+            if not (in_transaction and put.sequential and key == queue_of(key) + PAYLOAD):
+                raise _invalid("only a transaction's sequential put of a payload can add a job")
+            self._job(queue_of(key), put.job)
         if put.ignore_value and value:
             raise _invalid(
                 "ignore_value cannot be combined with a value; omit the value to keep the "
@@ -225,6 +239,36 @@ class Validator:
                 f"the increment's minimum ({increment.minimum}) is greater than its maximum "
                 f"({increment.maximum})"
             )
+
+    def _add_jobs(self, command: AddJobs) -> None:
+        self._request(command.ByteSize())
+        self._job(command.queue, command.options)
+        for value in command.values[:]:
+            _at_most(self._config.value_bytes_max, "value_bytes_max", len(value), "bytes of value")
+
+    def _job(self, queue: bytes, options: JobOptions) -> None:
+        size = max(len(options.group), len(options.key))
+        _at_most(NAME_BYTES_MAX, "a fixed number", size, "bytes of a job's group or key")
+        self._queue(queue, size)
+        if options.group and options.delay_ms:
+            raise _invalid("a job of a group cannot be delayed; omit the delay or the group")
+        if options.delay_ms > DELAY_MS_MAX:
+            raise _invalid(f"the delay of {options.delay_ms} ms exceeds {DELAY_MS_MAX} ms")
+
+    def _claim(self, claim: Claim) -> None:
+        self._queue(claim.queue, 0)
+        if claim.lease <= 0:
+            raise _invalid("the lease id of a claim must be positive")
+        _at_most(NAME_BYTES_MAX, "a fixed number", len(claim.worker), "bytes of a worker's name")
+        if not claim.withdraws:
+            self._ttl(claim.ttl_ms)
+
+    def _queue(self, queue: bytes, name_bytes: int) -> None:
+        """Validate the prefix of a queue, whose keys may contain a name of `name_bytes`."""
+        # Without a tag, the queue's keys would be in different partitions.
+        if not queue or queue_of(queue) != queue or tag_of(queue) == queue:
+            raise _invalid("the queue must be given as its key prefix, which has a hash tag")
+        self._key(queue, JOB_SUFFIX_BYTES + name_bytes)
 
     def _lease_grant(self, grant: LeaseGrant) -> None:
         if grant.lease < 0:
@@ -391,6 +435,8 @@ def check_command_lengths(submission: Submission, config: Config) -> Error | Non
             count_txn(submission.txn, config)
         elif arm in ("prepare", "decide"):
             _count_part(getattr(submission, arm).part, config.transaction_keys_max)
+        elif arm == "add_jobs":
+            _at_most(ADDED_JOBS_MAX, "a fixed number", len(submission.add_jobs.values), "jobs")
         elif arm == "lease_keep_alive":
             _count_leases(submission.lease_keep_alive, config)
         elif arm in ("add_user", "change_role"):

@@ -40,6 +40,8 @@ class RenewalForecast:
 
     def _predict(self, stamp: int, command: Submission) -> bytes:
         self._note_changes(command)
+        if command.HasField("claim"):
+            self._may_start.add(command.claim.lease)
         for identity in command.lease_expire.leases:
             lease = self._leases.find(identity)
             if lease is not None and self._deadlines.get(identity, lease.deadline) <= stamp:

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
 from kvorum_proto.wire.fences import fences_in
+from kvorum_proto.wire.queue_keys import LINE, PAYLOAD
 from kvorum_server.kv.commands.locks import is_in_range, key_of
 from kvorum_server.types import TO_THE_END
 
@@ -78,7 +79,7 @@ def _is_point_write(write: Operation) -> bool:
     return write.WhichOneof("operation") in ("put", "delete", "increment")
 
 
-PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn"})
+PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn", "add_jobs"})
 """The commands that write keys without acquiring locks."""
 
 
@@ -114,6 +115,9 @@ def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[S
             yield (step.put.key, step.put.key + b"g"), True
         case "put":
             yield (step.put.key, b""), True
+        case "add_jobs" if isinstance(step, Submission):
+            for kind in (PAYLOAD, LINE):
+                yield (step.add_jobs.queue + kind, step.add_jobs.queue + kind + b"g"), True
         case "delete":
             yield (step.delete.key, b""), True
         case "increment":

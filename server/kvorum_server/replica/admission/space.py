@@ -3,9 +3,8 @@
 from collections.abc import Iterable, Iterator
 
 from kvorum_proto.command_pb2 import Operation, Submission, Txn
+from kvorum_proto.wire.queue_keys import STEM
 
-QUEUE_PREFIX = b"\x00queue\x00"
-"""The prefix of the keys of the client library's work queues."""
 MOVED_BYTES_MAX = 1024
 """The largest value that ``_is_move`` accepts. It is enough for a job's last error message."""
 
@@ -41,6 +40,8 @@ def needs_space(submission: Submission, is_quota_only: bool) -> bool:
     if command in ("prepare", "decide"):
         # Aborts and the locks of a backup have no writes.
         return bool(list(_growing(getattr(submission, command).part.writes)))
+    if command == "claim":
+        return not is_quota_only
     if command != "txn":
         return command not in FREEING_COMMANDS
     for branch in _alternatives(submission.txn):
@@ -73,8 +74,8 @@ def _growing(operations: Iterable[Operation]) -> Iterator[Operation]:
 
 
 def _is_claim(growing: list[Operation]) -> bool:
-    """Return whether `growing` looks like a consumer's claim of a job: an empty leased key in a
-    queue, and at most one lease and one counter.
+    """Return whether `growing` looks like a claim by a consumer of release 0.8: an empty leased key
+    in a queue, and at most one lease and one counter.
     """
     by_kind = {operation.WhichOneof("operation"): operation for operation in growing}
     if len(by_kind) < len(growing) or "put" not in by_kind:
@@ -84,8 +85,8 @@ def _is_claim(growing: list[Operation]) -> bool:
     return (
         put.lease != 0
         and not (put.value or put.ignore_value)
-        and put.key.startswith(QUEUE_PREFIX)
-        and (counter is None or counter.increment.key.startswith(QUEUE_PREFIX))
+        and put.key.startswith(STEM)
+        and (counter is None or counter.increment.key.startswith(STEM))
     )
 
 
@@ -94,16 +95,16 @@ def _is_move(branch: Iterable[Operation], growing: list[Operation]) -> bool:
 
     Such a branch replaces each key that it deletes with at most two small ones.
     """
-    deleted_keys = sum(operation.delete.key.startswith(QUEUE_PREFIX) for operation in branch)
+    deleted_keys = sum(operation.delete.key.startswith(STEM) for operation in branch)
     puts_left = 2 * deleted_keys
     for operation in growing:
         put = operation.put
         increment = operation.increment
         # A consumer that returns a job unprocessed decrements the job's count of deliveries.
-        if increment.key.startswith(QUEUE_PREFIX) and increment.by < 0:
+        if increment.key.startswith(STEM) and increment.by < 0:
             continue
         is_small = len(put.value) <= MOVED_BYTES_MAX and not (put.sequential or put.ignore_value)
-        if not (puts_left and is_small and put.key.startswith(QUEUE_PREFIX)):
+        if not (puts_left and is_small and put.key.startswith(STEM)):
             return False
         puts_left -= 1
     return True

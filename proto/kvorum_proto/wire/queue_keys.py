@@ -1,0 +1,72 @@
+"""The keys in which a queue stores its jobs, under the queue's prefix.
+
+Key                   Meaning
+line/job/<job>        The job is waiting or running.
+line/held/<job>       The claim of the consumer that runs the job, on that consumer's lease.
+line_delayed/<job>    The job is delayed or blocked. Stores its due time and its last failure.
+later/<due>/<job>     Orders the delayed jobs by their due time.
+failed/<job>          The job has reached `deliveries_max`. Stores its last failure.
+payload/<job>         Stores the job's value.
+deliveries/<job>      Stores the job's delivery count.
+line/consumer/<id>    A consumer of release 0.8 is waiting for a job.
+
+From feature level 9 on:
+
+options/<job>         Stores the job's group and key as `JobOptions`, if it has either.
+group/<size><g><job>  The job belongs to the group g.
+halted/<job>          The job has failed, and so halts its group.
+key/<k>               Stores the id of the last job with the key k.
+paused                No job can be claimed.
+
+Each job has a payload and one *state key*: `line/job/`, `line_delayed/` or `failed/`. The salvage
+of a corrupt state can lose any key, so one key of a job does not imply that the others exist.
+
+A job behind the first of its group is *blocked*. It has the due time `NEVER` and no key under
+`later/`, so no claim reads it, and release 0.8 counts it as delayed.
+
+Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
+"""
+
+from typing import Final
+
+STEM: Final = b"\x00queue\x00"
+"""The start of every queue's prefix, which ends with the next zero byte."""
+DIGITS: Final = 16
+NEVER: Final = b"f" * DIGITS
+
+LINE: Final = b"line/job/"
+HELD: Final = b"line/held/"
+DELAYED: Final = b"line_delayed/"
+LATER: Final = b"later/"
+FAILED: Final = b"failed/"
+PAYLOAD: Final = b"payload/"
+DELIVERIES: Final = b"deliveries/"
+CONSUMER: Final = b"line/consumer/"
+OPTIONS: Final = b"options/"
+GROUP: Final = b"group/"
+HALTED: Final = b"halted/"
+KEY: Final = b"key/"
+PAUSED: Final = b"paused"
+
+NAME_BYTES_MAX: Final = 1024
+"""The limit on the size of a job's group, and on that of its key."""
+ADDED_JOBS_MAX: Final = 256
+"""The limit on the jobs of one `AddJobs` command."""
+
+
+def digits_of(number: int) -> bytes:
+    return b"%016x" % number
+
+
+def queue_of(key: bytes) -> bytes:
+    """Return the prefix of the queue that `key` belongs to, or b"" for any other key.
+
+    >>> queue_of(b"\\x00queue\\x00{mail}\\x00paused"), queue_of(b"mail")
+    (b'\\x00queue\\x00{mail}\\x00', b'')
+    """
+    return key[: key.find(b"\x00", len(STEM)) + 1] if key.startswith(STEM) else b""
+
+
+def members_of(queue: bytes, group: bytes) -> bytes:
+    """Return the prefix of the keys that list the jobs of `group`."""
+    return queue + GROUP + b"%04x" % len(group) + group
