@@ -1,13 +1,16 @@
 """One round of a queue workload: ``python -m bench.queue_load ENDPOINTS JOB QUEUE [TARGET]``.
 
 JOB is a `Job` as JSON. Each worker adds a job to QUEUE and takes one. With TARGET, it forwards that
-job in a transaction, and then finishes a job of TARGET in a second one. These workloads use only
-the API of release 0.5, so that it can be the baseline. The operation "lookup" instead reads one job
-at the end of QUEUE by its id, and "drain" only takes jobs from a backlog.
+job in a transaction, and then finishes a job of TARGET in a second one.
+The operation "lookup" instead reads one job
+at the end of QUEUE by its id, and "drain" only takes jobs from a backlog. "work" does that with
+`Queue.work`, and "groups" with jobs of `GROUPS` groups.
 """
 
+import asyncio
 import contextlib
 import sys
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import repeat
 
@@ -19,7 +22,8 @@ from kvorum_cli.commands.closed_loop import Samples, run_workers
 
 CLIENTS = 4
 TIMEOUT_SECONDS = 60
-BACKLOG_PER_SECOND = 5000
+GROUPS = 16
+BACKLOG_PER_SECOND = 10_000
 """The jobs that "drain" adds for each second of its round, which no consumer can exhaust."""
 
 
@@ -32,6 +36,36 @@ async def _plain(queue: Queue) -> None:
 async def _take(queue: Queue) -> None:
     async with queue.take(timeout=TIMEOUT_SECONDS):
         pass
+
+
+class _Working:
+    """One loop of `Queue.work`. A call returns when the loop has started its next job."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._started = asyncio.Event()
+        self._stop = asyncio.Event()
+        self._task = asyncio.create_task(queue.work(self._process, stop=self._stop))
+
+    def _process(self, job: object) -> None:
+        self._started.set()
+
+    async def __call__(self) -> None:
+        self._started.clear()
+        await self._started.wait()
+
+    async def close(self) -> None:
+        self._stop.set()
+        await self._task
+
+
+async def _fill(queue: Queue, job: Job) -> None:
+    wanted = round(BACKLOG_PER_SECOND * (job.warm_up_seconds + job.seconds + 1))
+    missing = max(0, wanted - await queue.size())
+    if job.operation != "groups":
+        await queue.put_many(["job"] * missing)
+        return
+    for group in range(GROUPS):
+        await queue.put_many(["job"] * (missing // GROUPS), group=str(group))
 
 
 async def _lookup(queue: Queue, job_id: int) -> None:
@@ -51,7 +85,8 @@ async def _pipeline(kv: AsyncClient, source: Queue, target: Queue) -> None:
 
 async def _measure(endpoints: str, job: Job, names: list[str]) -> Measurement:
     async with contextlib.AsyncExitStack() as stack:
-        calls = []
+        calls: list[Callable[[], Awaitable[None]]] = []
+        queues = []
         for _ in range(CLIENTS):
             kv = await stack.enter_async_context(AsyncClient(endpoints, timeout=TIMEOUT_SECONDS))
             source, *targets = (kv.queue(name, ttl=TIMEOUT_SECONDS) for name in names)
@@ -59,15 +94,20 @@ async def _measure(endpoints: str, job: Job, names: list[str]) -> Measurement:
                 job_id = await source.put("job")
                 stack.push_async_callback(source.remove, job_id)
                 calls.append(partial(_lookup, source, job_id))
-            elif job.operation == "drain":
-                wanted = round(BACKLOG_PER_SECOND * (job.warm_up_seconds + job.seconds))
-                await source.put_many(["job"] * (wanted - await source.size()))
+            elif job.operation in ("drain", "work", "groups"):
+                await _fill(source, job)
+                queues.append(source)
                 calls.append(partial(_take, source))
             elif targets:
                 calls.append(partial(_pipeline, kv, source, *targets))
             else:
                 calls.append(partial(_plain, source))
         workers = [repeat(calls[number % CLIENTS]) for number in range(job.in_flight)]
+        if job.operation in ("work", "groups"):
+            loops = [_Working(queues[number % CLIENTS]) for number in range(job.in_flight)]
+            for loop in loops:
+                stack.push_async_callback(loop.close)
+            workers = [repeat(loop) for loop in loops]
         await run_workers(workers, job.warm_up_seconds, (), Samples())
         samples = Samples()
         before = Costs.until_now(job.servers)

@@ -3,6 +3,9 @@
 The rows are:
 
     job, drain   add and finish jobs, or only finish them, relative to --baseline
+    work         finish jobs with ``Queue.work``, relative to --baseline
+    groups       the same with 16 groups, relative to --baseline without groups
+    behind       work behind --keys jobs of a running group, relative to a tenth as many
     backlog      work behind --keys delayed and as many failed jobs, relative to an empty queue
     lookup       ``queue.job(id)`` behind --keys waiting jobs, relative to an empty queue
     pipeline     forward each job to another partition, relative to two queues in one partition
@@ -13,6 +16,7 @@ import contextlib
 import os
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -30,6 +34,10 @@ ROWS = (
     Row("job-8", "plain", 8, "baseline"),
     Row("drain-1", "drain", 1, "baseline"),
     Row("drain-8", "drain", 8, "baseline"),
+    Row("work-1", "work", 1, "baseline"),
+    Row("work-8", "work", 8, "baseline"),
+    Row("groups-8", "groups", 8, "baseline"),
+    Row("behind-1", "plain", 1, "shorter group"),
     Row("backlog-1", "plain", 1, "empty queue"),
     Row("backlog-8", "plain", 8, "empty queue"),
     Row("lookup-1", "lookup", 1, "empty queue"),
@@ -64,7 +72,17 @@ async def measure(
                 if old is None:
                     log(f"skipping {row.name}: it needs --baseline")
                     continue
-                sides = partial(run, system, row.operation), partial(run, old, row.operation)
+                old_row = replace(row, operation="work") if row.operation == "groups" else row
+                old_run = partial(_run, settings, old_row, old, old_row.operation)
+                sides = partial(run, system, row.operation), old_run
+            elif row.setup == "shorter group":
+                for name, jobs in (
+                    ("{a}longer", settings.keys),
+                    ("{a}shorter", settings.keys // 10),
+                ):
+                    await kv.queue(name).put_many(["blocked"] * jobs, group="long")
+                    await stack.enter_async_context(kv.queue(name, ttl=TIMEOUT_SECONDS).take())
+                sides = partial(run, system, "{a}longer"), partial(run, system, "{a}shorter")
             elif row.operation == "lookup":
                 if not await kv.queue("{a}long").size():
                     await kv.queue("{a}long").put_many(["waiting"] * settings.keys)

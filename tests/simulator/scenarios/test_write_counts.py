@@ -1,4 +1,4 @@
-"""The writes that jobs and transactions cost, and the fairness of the direct claim of a job."""
+"""The writes that jobs and transactions cost."""
 
 import asyncio
 from dataclasses import replace
@@ -6,8 +6,6 @@ from dataclasses import replace
 import pytest
 
 from kvorum import DeadlineExceeded
-from kvorum._recipes.contender import contend
-from kvorum._recipes.queues.claims import CANDIDATES
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, quiet_cluster
 
 
@@ -54,36 +52,34 @@ def test_free_job_is_taken_and_finished_with_two_entries():
             before = entries()
             assert await consume(queue) == number
             costs.append(entries() - before)
-        assert costs == [3, 2, 2, 2], "only the first take after a wait registers"
+        assert costs == [2, 2, 2, 2]
 
     run(program)
 
 
-@pytest.mark.parametrize(
-    ("config", "direct"),
-    [({}, CANDIDATES), ({"transaction_depth_max": 1}, 0)],
-)
-def test_concurrent_consumers_get_jobs_in_order_and_only_the_excess_registers(config, direct):
+def test_concurrent_consumers_get_jobs_in_order_with_one_claim_each():
     async def program(kv, _):
-        queue, count = kv.queue("q", retry_delay=0), CANDIDATES + 3
+        queue, count = kv.queue("q"), 40
         *_, before = await queue.put_many(map(str, range(count)))
         taken = await asyncio.gather(*(consume(queue, timeout=0) for _ in range(count)))
         assert taken == list(range(count))
-        assert await kv.current_revision() - before == 3 * count - direct
+        assert await kv.current_revision() - before == 2 * count
         assert await kv.leases() == ()
 
-    run(program, **config)
+    run(program)
 
 
-def test_new_consumer_leaves_the_job_of_a_slow_waiting_consumer():
-    async def program(kv, _):
-        queue = kv.queue("q")
-        slow = await contend(queue._client.leases, queue._keys.consumer, ttl_ms=10_000)
-        await queue.put_many(["0", "1"])
-        assert await consume(queue) == 1
-        with pytest.raises(DeadlineExceeded):
-            await consume(kv.queue("q"), timeout=1)
-        await slow.leave()
-        assert await consume(queue) == 0
+def test_work_finishes_a_job_and_claims_the_next_in_one_entry():
+    async def program(kv, entries):
+        queue, stop, seen = kv.queue("q"), asyncio.Event(), []
+
+        def process(job):
+            seen.append(entries())
+            if job.text == "last":
+                stop.set()
+
+        await queue.put_many(["job"] * 9 + ["last"], group="g")
+        await queue.work(process, stop=stop)
+        assert seen == list(range(seen[0], seen[0] + 10))
 
     run(program)

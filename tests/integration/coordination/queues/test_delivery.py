@@ -6,8 +6,6 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, DeadlineExceeded, InvalidRequest, LeaseLost
-from kvorum._recipes.queues.claims import KEYS_READ
-from kvorum._recipes.queues.keys import WATCHERS
 from kvorum._recipes.queues.queue import Queue
 from tests.kit.cluster import (
     Cluster,
@@ -17,6 +15,7 @@ from tests.kit.cluster import (
 )
 
 TTL = 1.5
+FEW, MANY = 8, 32
 
 CONSUMER = """
 while True:
@@ -79,14 +78,9 @@ async def test_job_of_a_crashed_consumer_is_redelivered(cluster: Cluster, kv: As
 
 
 async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: AsyncClient) -> None:
-    """Only a few idle consumers watch the queue, but every consumer must still get a job.
-
-    The second part queues more jobs than a consumer fetches in one read.
-    """
-
     async with cluster.client() as other:
         queue = kv.queue("idle")
-        consumers = 2 * WATCHERS + 3
+        consumers = 2 * FEW + 3
         done: list[int] = []
 
         async def consume(client: AsyncClient) -> None:
@@ -98,32 +92,32 @@ async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: Async
         ]
 
         async def all_wait() -> bool:
-            return len(await kv.leases()) == consumers
+            return (await queue.counts()).consumers == consumers
 
         await eventually(all_wait, "all consumers are waiting")
-        for number in range(WATCHERS):
+        for number in range(FEW):
             await queue.put(str(number))
 
         async def some_are_done() -> bool:
-            return len(done) == WATCHERS
+            return len(done) == FEW
 
         await eventually(some_are_done, "each job has woken a consumer")
-        await queue.put_many(str(number) for number in range(WATCHERS, consumers))
+        await queue.put_many(str(number) for number in range(FEW, consumers))
         await asyncio.gather(*tasks)
         assert sorted(done) == list(range(consumers))
         assert await kv.leases() == (), "no leases may remain"
 
-        await queue.put_many(["x"] * 2 * KEYS_READ)
+        await queue.put_many(["x"] * 2 * MANY)
         async with asyncio.TaskGroup() as group:
-            together = asyncio.Barrier(KEYS_READ)
+            together = asyncio.Barrier(MANY)
 
             async def meet(client: AsyncClient) -> None:
                 async with client.queue("idle").take():
                     await together.wait()
 
-            for number in range(KEYS_READ):
+            for number in range(MANY):
                 group.create_task(meet((kv, other)[number % 2]))
-        assert await queue.size() == KEYS_READ
+        assert await queue.size() == MANY
 
 
 async def test_no_job_is_lost_when_consumers_and_leaders_crash(tmp_path: Path) -> None:
@@ -206,16 +200,14 @@ def test_queue_works_with_the_blocking_client(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: AsyncClient) -> None:
-    """The free jobs come after many taken ones, so each task needs several reads to find one."""
-
     async with cluster.client() as other:
         busy, shared = kv.queue("shared"), other.queue("shared")
-        jobs = 2 * KEYS_READ
+        jobs = 2 * MANY
         await busy.put_many(map(str, range(jobs)))
-        taken = [busy.take() for _ in range(jobs - WATCHERS)]
+        taken = [busy.take() for _ in range(jobs - FEW)]
         for job in taken:
             await job.__aenter__()
-        workers = [shared.take() for _ in range(WATCHERS)]
+        workers = [shared.take() for _ in range(FEW)]
         async with asyncio.timeout(20):
             await asyncio.gather(*(job.__aenter__() for job in workers))
         assert len({job.id for job in taken + workers}) == jobs

@@ -183,3 +183,46 @@ def test_time_limit_of_a_signal_handler_fails_only_its_job(cluster):
             assert (queue.size(), queue.clear("failed")) == (0, 1)
     finally:
         signal.signal(signal.SIGUSR1, previous)
+
+
+@pytest.fixture
+def blocking(cluster):
+    with Client(cluster.endpoints, timeout=30) as kv:
+        yield kv
+
+
+def test_blocking_loops_run_concurrently_and_keep_each_group_in_order(blocking):
+    queue, stop, together = blocking.queue("threads"), threading.Event(), threading.Barrier(3)
+    seen = {group: [] for group in (b"a", b"b", b"c")}
+
+    def process(job):
+        together.wait(timeout=30)
+        seen[job.group].append(job.text)
+        if job.text == "3":
+            stop.set()
+
+    for group in seen:
+        queue.put_many(list("1234"), group=group)
+    queue.work(process, stop=stop, concurrency=3)
+    assert list(seen.values()) == [list("123")] * 3
+    assert [(job.text, job.state, job.deliveries) for job in queue.jobs()] == [
+        ("4", "waiting", 0)
+    ] * 3
+
+
+def test_exit_of_one_blocking_loop_waits_for_the_other_jobs(blocking):
+    queue, together, finished = blocking.queue("exiting"), threading.Barrier(2), []
+
+    def process(job):
+        together.wait(timeout=30)
+        if job.text == "exit":
+            raise SystemExit
+        while blocking.queue("exiting").counts().running > 1:
+            pass
+        finished.append(job.text)
+
+    queue.put_many(["exit", "slow"])
+    with pytest.raises(SystemExit):
+        queue.work(process, concurrency=2)
+    assert finished == ["slow"]
+    assert [job.text for job in queue.jobs()] == ["exit"]

@@ -3,9 +3,7 @@
 import asyncio
 from contextlib import suppress
 
-from kvorum._recipes.queues.schedule import CHECK_SECONDS
-
-SLACK = CHECK_SECONDS + 0.1
+SLACK = 0.3
 
 
 def now():

@@ -111,7 +111,7 @@ def test_cancelled_claim_does_not_count_a_delivery(is_registered):
         for step in range(30):
             queue = kv.queue(str(step))
             await queue.put("job")
-            queue._deliveries._claims._expects_free_job = not is_registered
+            queue._deliveries.claims.expects_job = not is_registered
             job = queue.take()
             taking = asyncio.create_task(job.__aenter__())
             await asyncio.sleep(step * 0.0007)

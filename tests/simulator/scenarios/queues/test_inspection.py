@@ -6,8 +6,8 @@ import pytest
 
 from kvorum import DecodeError, QueueCounts
 from kvorum._recipes.queues.failure import RECORD_BYTES_MAX
+from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.listing import CONCURRENT_QUEUES
-from kvorum._recipes.queues.schedule import leader_time_ms
 from tests.simulator.scenarios.process_cluster import run_client, run_processes
 from tests.simulator.scenarios.queues.steps import fail, hang
 
@@ -60,7 +60,7 @@ def test_failure_shows_its_worker_and_time_even_after_a_compaction(options):
         ids = await queue.put_many(["imitation", "long"])
         await fail(queue, OSError(imitation))
         await fail(queue, OSError("x" * 2 * RECORD_BYTES_MAX))
-        failed_at = await leader_time_ms(kv._caller, queue._keys, None) / 1000
+        failed_at = (await Inspection(kv._recipes, queue._keys, None)._clock()).now_us / 1e6
         await asyncio.sleep(2)
         await kv.compact((await kv.put("key", "")).revision)
         first, second = jobs = [await queue.job(job_id) for job_id in ids]

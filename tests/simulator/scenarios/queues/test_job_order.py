@@ -5,9 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum._recipes.queues.claims import LONE_CLAIMS
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
-from tests.simulator.scenarios.queues.steps import consume
 
 
 @pytest.mark.parametrize(
@@ -43,18 +41,3 @@ def test_next_put_does_not_overtake_the_jobs_of_a_transaction(protocol):
             assert [int(job.value) async for job in queue.jobs()] == list(range(20))
 
     run_client(program)
-
-
-def test_consumer_that_was_alone_skips_the_job_of_a_new_one():
-    async def program(kv):
-        queue, other = kv.queue("q"), kv.queue("q")
-        values = [b"%d" % number for number in range(LONE_CLAIMS + 4)]
-        await queue.put_many(values)
-        taken = [await consume(queue) for _ in range(LONE_CLAIMS + 1)]
-        async with other.take() as job:
-            before = await kv.current_revision()
-            taken += [job.value, await consume(queue), await consume(queue)]
-            assert await kv.current_revision() == before + 4  # no registration
-        assert taken == values
-
-    run_client(program, partitions=1)

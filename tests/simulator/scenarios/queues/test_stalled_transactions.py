@@ -14,7 +14,7 @@ from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.jobs import Completion
 from kvorum._kv.new_jobs import NewJob
 from kvorum._transactions.appends import appends_of
-from kvorum_proto.command_pb2 import CommandBatch, Decide, Prepare
+from kvorum_proto.command_pb2 import CommandBatch, Decide, JobOptions, Prepare
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import consume, now
 
@@ -38,7 +38,8 @@ async def prepare(kv, queue, writes, *, shares_appends):
 
 
 async def prepare_append(kv, queue, value, *, shares_appends):
-    puts = await appends_of(kv._caller, [NewJob(queue, value, 0)], 5)
+    job = NewJob(queue._keys.prefix, value, JobOptions())
+    puts = await appends_of(kv._caller, await kv._caller.table("put", None), [job], 5)
     return await prepare(kv, queue, [{"put": put} for put in puts], shares_appends=shares_appends)
 
 

@@ -1,4 +1,4 @@
-"""The event `stop` ends a take, but never a claim or a running job."""
+"""The event `stop` ends a take, but never a running job."""
 
 import asyncio
 import threading
@@ -7,7 +7,6 @@ from contextlib import suppress
 import pytest
 
 from kvorum import Stopped
-from kvorum._recipes.queues.keys import WATCHERS
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import now, states
 
@@ -21,11 +20,12 @@ async def take(queue, stop, timeout=None):
 def test_idle_consumers_write_nothing_and_stop_promptly(event, timeout):
     async def program(kv):
         queue, stop = kv.queue("q", deliveries_max=3), event()
-        takes = [asyncio.create_task(take(queue, stop, timeout)) for _ in range(WATCHERS + 2)]
+        takes = [asyncio.create_task(take(queue, stop, timeout)) for _ in range(10)]
         await asyncio.sleep(1)
         revision = await kv.current_revision()
         await asyncio.sleep(30)
         assert await kv.current_revision() == revision
+        assert (await kv.leases(), (await queue.counts()).consumers) == ((), 10)
         stop.set()
         started = now()
         outcomes = await asyncio.gather(*takes, return_exceptions=True)

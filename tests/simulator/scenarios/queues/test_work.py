@@ -104,3 +104,63 @@ def test_invalid_arguments_are_rejected_before_a_job_is_taken():
         assert await states(queue) == [(b"job", "waiting", 0)]
 
     run_client(program, partitions=1)
+
+
+def test_concurrent_loops_run_that_many_jobs_and_stop_after_them():
+    async def program(kv):
+        queue, stop, started = kv.queue("q"), asyncio.Event(), []
+
+        async def process(job):
+            started.append(job.value)
+            await asyncio.sleep(2)
+
+        await queue.put_many(["job"] * 10)
+        asyncio.get_running_loop().call_later(3, stop.set)
+        await queue.work(process, stop=stop, concurrency=3)
+        assert len(started) == 6
+        assert await states(queue) == [(b"job", "waiting", 0)] * 4
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+def test_end_during_a_finish_returns_the_job_that_was_claimed_with_it(end):
+    async def race(kv, delay):
+        queue, stop, started = kv.queue(str(delay)), asyncio.Event(), []
+
+        def halt():
+            started.append("ended")
+            stop.set() if end == "stop" else working.cancel()
+
+        async def process(job):
+            started.append(job.text)
+            if job.text == "first":
+                asyncio.get_running_loop().call_later(delay, halt)
+            else:
+                await asyncio.sleep(1)
+
+        await queue.put_many(["first", "second"])
+        working = asyncio.create_task(queue.work(process, stop=stop))
+        await asyncio.wait([working])
+        await asyncio.sleep(1)
+        assert started[-1] == "ended"
+        if "second" not in started:
+            assert (await states(queue))[-1] == (b"second", "waiting", 0)
+        assert await kv.leases() == ()
+        return "second" in started
+
+    async def program(kv):
+        assert {await race(kv, step * 0.0002) for step in range(1, 30)} == {True, False}
+
+    run_client(program, partitions=1)
+
+
+def test_pause_during_a_job_keeps_the_loop_from_the_next():
+    async def program(kv):
+        queue, stop = kv.queue("q"), asyncio.Event()
+        await queue.put_many(["first", "second"])
+        asyncio.get_running_loop().call_later(5, stop.set)
+        await queue.work(lambda job: queue.pause(), stop=stop)
+        assert await states(queue) == [(b"second", "waiting", 0)]
+
+    run_client(program, partitions=1)
