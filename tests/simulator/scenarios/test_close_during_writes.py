@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvorum import UnknownOutcome
-from kvorum._recipes.queues.queue import BATCH_BYTES_MAX
+from kvorum._recipes.queues.adding import BATCH_BYTES_MAX
 from tests.simulator.scenarios.process_cluster import run_client
 
 KEYS = dict.fromkeys((f"k/{number}" for number in range(1100)), "")

@@ -85,6 +85,8 @@ def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
     for field in message.DESCRIPTOR.fields:
         if field.full_name.endswith("RaiseLimits.limits"):  # a map without keys of the store
             continue
+        if field.full_name.endswith("JobOptions.key"):  # a name within a queue
+            continue
         if field.containing_oneof is not None and arm and field.name != arm:
             continue
         value = getattr(message, field.name)

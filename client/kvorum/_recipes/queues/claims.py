@@ -58,6 +58,11 @@ def _stopped() -> Stopped:
     return Stopped("no job was taken, because the event 'stop' is set")
 
 
+def _unavailable(error: Exception) -> Unavailable:
+    # The application would take `DeadlineExceeded` for the end of its wait.
+    return Unavailable(f"could not take a job from the queue: {error}")
+
+
 class Wait:
     """The `timeout` and `stop` of one take. The timeout starts when the take finds no job."""
 
@@ -108,7 +113,7 @@ class Claims:
                         return taken
                 except (Unavailable, DeadlineExceeded, Locked) as error:
                     if not (wait.has_begun or isinstance(error, Locked)):
-                        raise
+                        raise _unavailable(error) from error
                     wait.begin()
                     wait.expire()
                 self.expects_job = False
@@ -127,8 +132,8 @@ class Claims:
             self.expects_job = await self._await_job(0.0, None)
         except Locked:
             return False
-        except DeadlineExceeded as error:  # the application would take it for the end of its wait
-            raise Unavailable(f"could not check the queue for a job: {error}") from error
+        except DeadlineExceeded as error:
+            raise _unavailable(error) from error
         return self.expects_job
 
     async def _until_offered(self, wait: Wait) -> bool:
