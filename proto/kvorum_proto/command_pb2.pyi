@@ -387,14 +387,16 @@ class ClaimResult(_message.Message):
     def __init__(self, job: _Optional[int] = ..., revision: _Optional[int] = ..., deliveries: _Optional[int] = ..., payload: _Optional[bytes] = ..., options: _Optional[_Union[JobOptions, _Mapping]] = ..., time_us: _Optional[int] = ...) -> None: ...
 
 class AwaitJob(_message.Message):
-    __slots__ = ("queue", "wait_ms", "now_us")
+    __slots__ = ("queue", "wait_ms", "now_us", "count_only")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
+    COUNT_ONLY_FIELD_NUMBER: _ClassVar[int]
     queue: bytes
     wait_ms: int
     now_us: int
-    def __init__(self, queue: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., now_us: _Optional[int] = ...) -> None: ...
+    count_only: bool
+    def __init__(self, queue: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., now_us: _Optional[int] = ..., count_only: bool = ...) -> None: ...
 
 class AwaitJobResult(_message.Message):
     __slots__ = ("has_job", "waiters")

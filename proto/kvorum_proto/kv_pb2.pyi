@@ -89,7 +89,7 @@ class ServerHello(_message.Message):
     def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ..., request_bytes_max: _Optional[int] = ..., clock: _Optional[float] = ...) -> None: ...
 
 class Replies(_message.Message):
-    __slots__ = ("group", "ids", "results", "term", "log_time", "revision", "commit")
+    __slots__ = ("group", "ids", "results", "term", "log_time", "revision", "commit", "waiting")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     IDS_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
@@ -97,6 +97,7 @@ class Replies(_message.Message):
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
     group: int
     ids: _containers.RepeatedScalarFieldContainer[int]
     results: _containers.RepeatedCompositeFieldContainer[_command_pb2.Result]
@@ -104,7 +105,8 @@ class Replies(_message.Message):
     log_time: int
     revision: int
     commit: int
-    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., results: _Optional[_Iterable[_Union[_command_pb2.Result, _Mapping]]] = ..., term: _Optional[int] = ..., log_time: _Optional[int] = ..., revision: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
+    waiting: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., results: _Optional[_Iterable[_Union[_command_pb2.Result, _Mapping]]] = ..., term: _Optional[int] = ..., log_time: _Optional[int] = ..., revision: _Optional[int] = ..., commit: _Optional[int] = ..., waiting: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ServerFrame(_message.Message):
     __slots__ = ("hello", "replies", "table_version", "cluster_id", "member", "clock")
@@ -123,7 +125,7 @@ class ServerFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[ServerHello, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[Replies, _Mapping]]] = ..., table_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., clock: _Optional[float] = ...) -> None: ...
 
 class EncodedReplies(_message.Message):
-    __slots__ = ("group", "ids", "results", "term", "log_time", "revision", "commit")
+    __slots__ = ("group", "ids", "results", "term", "log_time", "revision", "commit", "waiting")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     IDS_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
@@ -131,6 +133,7 @@ class EncodedReplies(_message.Message):
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
     group: int
     ids: _containers.RepeatedScalarFieldContainer[int]
     results: _containers.RepeatedScalarFieldContainer[bytes]
@@ -138,7 +141,8 @@ class EncodedReplies(_message.Message):
     log_time: int
     revision: int
     commit: int
-    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., results: _Optional[_Iterable[bytes]] = ..., term: _Optional[int] = ..., log_time: _Optional[int] = ..., revision: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
+    waiting: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., results: _Optional[_Iterable[bytes]] = ..., term: _Optional[int] = ..., log_time: _Optional[int] = ..., revision: _Optional[int] = ..., commit: _Optional[int] = ..., waiting: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class EncodedServerFrame(_message.Message):
     __slots__ = ("hello", "replies", "table_version", "cluster_id", "member", "clock")

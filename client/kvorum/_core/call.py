@@ -156,6 +156,12 @@ class QueryCall(Call):
     def size(self) -> int:
         return self.query.ByteSize()
 
+    def shorten_wait(self, now: float) -> None:
+        """Deduct the time since the last attempt, or the call's start, from the wait for a job."""
+        waited_ms = int(1000 * (now - (self.sent_at or self.deadline - self.timeout)))
+        query = self.query.await_job  # no other call shares a query that waits
+        query.wait_ms -= min(query.wait_ms, max(0, waited_ms))
+
     def start_over(self, error: wire.Error) -> None:
         """Prepare to retry this read after `error` reported that a transaction locks its keys."""
         # Include the time of the first rejection in every retry, so that new transactions cannot

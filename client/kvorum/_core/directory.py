@@ -109,7 +109,7 @@ class Directory:
         """Replace the links and restart the DNS lookups, because the event loop was closed."""
         for link in self._links.values():
             link.state = LinkState.IDLE
-            link.in_flight = {}
+            link.in_flight, link.waiting = {}, {}
         self._links = {address: Link(address) for address in self._links}
         self.names.reset()
 

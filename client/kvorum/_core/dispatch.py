@@ -12,6 +12,7 @@ Invariants:
 * A pending request is in a route, waits for a retry, or awaits a response on a connection.
 * A write that may have been applied is always resent with the same session id and sequence number.
 * A write whose caller has given up is withdrawn before any later request is sent.
+* A query that the node reports as waiting is resent only if the node is silent or was replaced.
 * A write carries its deadline, so that the leader drops it even if the withdrawal is delayed.
 """
 
@@ -31,7 +32,7 @@ from kvorum._core.call import (
 )
 from kvorum._core.directory import PROBE_SECONDS, Directory
 from kvorum._core.frames import PING, PING_GROUP, Packer, next_frame, withdrawal_frames
-from kvorum._core.link import SILENCE_SECONDS, Link, LinkState
+from kvorum._core.link import SILENCE_SECONDS, WAITING_SILENCE_SECONDS, Link, LinkState
 from kvorum._core.log import SILENT, Log
 from kvorum._core.pending import PendingCalls
 from kvorum._core.results import VALIDATED
@@ -104,6 +105,8 @@ class Dispatcher:
         self._retries = RetryQueue(jitter)
         self._to_open: list[Link] = []
         self._to_ping: list[Link] = []
+        self._waiting_links: dict[Link, None] = {}
+        """Includes every link that has waiting queries."""
         self._next_sweep = 0.0
         self._wrong_cluster = ""
         """The error message, once every endpoint is known to belong to another cluster, or the
@@ -177,7 +180,22 @@ class Dispatcher:
             if route.target is None and route.has_work():
                 wake = min(wake, route.search_at)
                 is_searching = True
-        return min(wake, self._sweep_during_search() if is_searching else self._next_sweep)
+        if is_searching:
+            return min(wake, self._sweep_during_search())
+        return min(wake, self._sweep_during_wait() if self._waiting_links else self._next_sweep)
+
+    def _sweep_during_wait(self) -> float:
+        """Return the time of the next sweep. It is postponed if all calls wait for a job, so that
+        an idle worker rarely wakes up.
+        """
+        calls = self.pending.calls
+        links = [link for link in self._waiting_links if link.waiting]
+        if len(calls) > sum(len(link.waiting) for link in links):
+            return self._next_sweep
+        if not calls.keys() <= {call for link in links for call in link.waiting.values()}:
+            return self._next_sweep
+        silent_at = min(link.received_at for link in links) + WAITING_SILENCE_SECONDS
+        return max(self._next_sweep, min(silent_at, *(call.deadline for call in calls)))
 
     def _sweep_during_search(self) -> float:
         """Return the time of the next sweep. It is postponed if all calls wait for connections that
@@ -362,14 +380,16 @@ class Dispatcher:
                     "the node sent a response with different numbers of results and request ids"
                 )
             # While a long query runs, the node sends empty responses to show that it is alive.
-            if not numbers:
+            if replies.waiting:
+                self._record_waiting(link, replies.waiting, now)
+            elif not numbers:
                 self._keep_waiting(link, replies.group, now)
             if replies.revision < link.revisions_min.get(replies.group, 0):
                 self._check_low_revision(link, replies)
             to_resend: list[Request] = []
             served: dict[Route, Request] = {}
             for number, result in zip(numbers, results, strict=True):
-                call = in_flight.pop(number, None)
+                call = in_flight.pop(number, None) or link.waiting.pop(number, None)
                 if call is None:
                     raise ProtocolViolation(
                         f"the node responded to request {number}, which was never sent on this "
@@ -409,7 +429,8 @@ class Dispatcher:
                 if route.leader != link.address and route.target is link and not route.any_replica:
                     route.leader = link.address
                     self._log.info("the leader of group %d is %s", route.group, link.address)
-                route.record_log_time(link, replies.log_time, first.sent_at, now)
+                if first.arm != "await_job":  # its wait would count as a delay of the response
+                    route.record_log_time(link, replies.log_time, first.sent_at, now)
                 if route.opening is not None and route.opening.promise.done():
                     self._session_opened(route, replies.log_time)
 
@@ -425,6 +446,35 @@ class Dispatcher:
             if route.group == group and route.target is link:
                 route.responded_at = now
 
+    def _record_waiting(self, link: Link, numbers: Sequence[int], now: float) -> None:
+        """Record that the queries `numbers` wait for a job in the node of `link`."""
+        self._waiting_links[link] = None
+        for number in numbers:
+            call = link.in_flight.pop(number, None) or link.waiting.get(number)
+            if call is None:  # an earlier part of the node's reply has answered it
+                continue
+            link.waiting[number] = call
+            call.route.confirm(link, now)
+            if call not in self.pending.calls:
+                self.pending.withdrawn.append(call)
+
+    def _review_waits(self, now: float) -> set[Request]:
+        """Resend the waiting queries of silent nodes and former leaders, and return the others."""
+        waiting: set[Request] = set()
+        self._waiting_links = {link: None for link in self._waiting_links if link.waiting}
+        for link in self._waiting_links:
+            is_silent = now >= link.received_at + WAITING_SILENCE_SECONDS
+            lost = [
+                call
+                for call in link.waiting.values()
+                if is_silent or (call.route.trusted and call.route.target is not link)
+            ]
+            if lost:
+                link.end_waits(set(lost))
+                requeue(lost)
+            waiting.update(link.waiting.values())
+        return waiting
+
     def tick(self, now: float) -> None:
         """Queue the retries that are due, fail overdue calls, and switch away from silent nodes."""
         for call in self._retries.due(now):
@@ -435,9 +485,12 @@ class Dispatcher:
         overdue: list[Request] = []
         unanswered: set[Route] = set()
         slow: list[Request] = []
+        waiting = self._review_waits(now)
         for call in self.pending.calls:
             if call.deadline <= now:
                 overdue.append(call)
+            if call in waiting:
+                continue
             route = call.route
             if route.is_spread:
                 is_old = now - call.sent_at > SILENCE_SECONDS

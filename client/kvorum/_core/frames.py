@@ -73,10 +73,11 @@ def next_frame(
     return frame.SerializeToString()
 
 
-def withdrawal_frames(calls: list[CommandCall]) -> Iterator[tuple[Link, bytes]]:
+def withdrawal_frames(calls: list[Request]) -> Iterator[tuple[Link, bytes]]:
     """Yield frames that withdraw `calls` on each link on which they still await a response."""
     withdrawn = set(calls)
     for link in dict.fromkeys(link for call in calls for link in call.carriers):
+        link.end_waits(withdrawn)
         ids_by_group: dict[int, list[int]] = {}
         for number, call in link.in_flight.items():
             if call in withdrawn:
@@ -159,6 +160,8 @@ def _take_queries(
         call.queued = False
         if call.promise.done() or link in call.carriers:
             continue
+        if call.arm == "await_job":
+            call.shorten_wait(now)
         size_max -= call.query.ByteSize()
         ids.append(_carry(call, link, now))
         queries.append(call.query)

@@ -9,7 +9,7 @@ hangs still responds to pings.
 """
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from kvorum._core.call import Request
 from kvorum._core.node_health import NodeHealth
@@ -23,6 +23,8 @@ SILENCE_SECONDS = 0.5
 It equals the shortest default election timeout. Trying earlier would be useless, because a failed
 leader would not have been replaced yet.
 """
+WAITING_SILENCE_SECONDS = 4.0
+"""The same for a query that waits for a job, about which the node reports every 2 seconds."""
 ROUND_TRIP_SECONDS_MAX = 1.0
 PING_SECONDS = 2.0
 """How long a suspect node may be silent before the client pings it. If the node responds, the
@@ -81,6 +83,7 @@ class Link:
         "state",
         "suspect",
         "unwanted",
+        "waiting",
     )
 
     def __init__(self, address: str) -> None:
@@ -119,6 +122,8 @@ class Link:
         self.checked_after = 0
         """Requests with higher ids must see `revisions_min`, by group (see `rollbacks.py`)."""
         self.in_flight: dict[int, Request] = {}
+        self.waiting: dict[int, Request] = {}
+        """The queries that wait in the node for a job. They are not in `in_flight`."""
 
     def __repr__(self) -> str:
         return f"<Link {self.address} {self.state.name}>"
@@ -220,9 +225,15 @@ class Link:
         self.health.eject(now)
         self.suspect = self.unwanted = self.is_pinged = False
         self.reason = reason
-        lost = list(self.in_flight.values())
-        self.in_flight = {}
+        lost = [*self.waiting.values(), *self.in_flight.values()]
+        self.in_flight, self.waiting = {}, {}
         return lost
+
+    def end_waits(self, calls: Container[Request]) -> None:
+        """Treat the waiting queries among `calls` as requests whose response is due."""
+        for number, call in list(self.waiting.items()):
+            if call in calls:
+                self.in_flight[number] = self.waiting.pop(number)
 
     def disown(self, call: Request) -> None:
         """Discard any later response to `call` on this connection."""

@@ -19,8 +19,8 @@ class PendingCalls:
 
     def __init__(self) -> None:
         self.calls: dict[Request, None] = {}
-        self.withdrawn: list[CommandCall] = []
-        """The writes whose withdrawal is not sent yet."""
+        self.withdrawn: list[Request] = []
+        """The writes and waiting queries whose withdrawal is not sent yet."""
 
     def check_capacity(self, calls: int = 1) -> None:
         """Raise `Busy` if `calls` more would exceed the limit. Checking before a request is built
@@ -44,6 +44,8 @@ class PendingCalls:
             self.withdraw(call)
             if call.session is not None:
                 call.session.finish(call.sequence)
+        elif any(link.waiting for link in call.carriers) and call.arm == "await_job":
+            self.withdrawn.append(call)
 
     def withdraw(self, call: CommandCall) -> None:
         """Stop sending `call`, and request that its nodes drop it if it waits for admission."""

@@ -29,6 +29,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.text.shorten import shorten
+from kvorum_proto.wire.queue_keys import HELD, PAYLOAD
 from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, subject_of
 from kvorum_server.auth.tokens import Identity
@@ -228,6 +229,8 @@ def written(
         yield command.delete_range.key, command.delete_range.range_end
     elif arm == "txn":
         yield from _ranges_written_by(command.txn, result)
+    elif arm in ("add_jobs", "claim"):
+        yield getattr(command, arm).queue + (HELD if arm == "claim" else PAYLOAD), b""
     elif isinstance(command, Submission) and arm in ("prepare", "decide"):
         for operation in getattr(command, arm).part.writes:
             yield from written(operation)
@@ -317,7 +320,7 @@ def _fields(message: Message, names: Sequence[str] = ()) -> dict[str, object]:
     for description, value in message.ListFields():
         name = description.name
         is_wanted = not names or name in names
-        if is_wanted and name not in ("value", "password"):
+        if is_wanted and name not in ("value", "values", "password"):
             found[name] = _readable(value)
     return found
 

@@ -175,4 +175,4 @@ def _may_grant_lease(submission: Submission) -> bool:
     arm = submission.WhichOneof("command")
     if arm == "put":
         return submission.put.ttl_ms > 0
-    return arm in ("lease_grant", "txn")
+    return arm in ("lease_grant", "txn", "claim")

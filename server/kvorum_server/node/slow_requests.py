@@ -114,7 +114,7 @@ def _first_key(request: Message) -> bytes:
         case Operation():
             parts = [value for _, value in request.ListFields()]
         case _:
-            return getattr(request, "key", b"")
+            return getattr(request, "key", b"") or getattr(request, "queue", b"")
     return next(filter(None, map(_first_key, parts)), b"")
 
 

@@ -13,6 +13,7 @@ from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
 from kvorum._core.results import HISTORY, RANGE, TIME, Decoder
+from kvorum._errors import DeadlineExceeded, Unavailable
 from kvorum._io.caller import Pending
 from kvorum._kv.reading import allow_staleness
 from kvorum._operations import prefix_end
@@ -21,7 +22,16 @@ from kvorum._recipes.queues.failure import PAYLOAD_LOST, STATE_LOST, decode_fail
 from kvorum._recipes.queues.info import JobInfo, JobState, QueueCounts, QueueInfo
 from kvorum._recipes.queues.keys import Keys
 from kvorum._types import Duration, Item, ScanResult
-from kvorum_proto.command_pb2 import HistoryQuery, JobOptions, Query, Range, TimeQuery, TimeResult
+from kvorum_proto.command_pb2 import (
+    AwaitJob,
+    HistoryQuery,
+    JobOptions,
+    Query,
+    Range,
+    TimeQuery,
+    TimeResult,
+)
+from kvorum_proto.levels import QUEUES_LEVEL
 from kvorum_proto.wire.queue_keys import DIGITS, NEVER, digits_of
 
 T = TypeVar("T")
@@ -33,6 +43,12 @@ OLDEST_CANDIDATES = 32
 """The number of jobs at the front of the line among which the oldest is sought. The first job need
 not be the oldest, because a retried job enters the line again at its former position.
 """
+LEADER_SECONDS = 0.5
+"""How long a count with `max_staleness` waits for the leader to report the waiting consumers."""
+
+_WAITERS: Decoder[int] = Decoder(
+    "await_job", lambda result: result.await_job.waiters, request="count"
+)
 
 
 class Age(NamedTuple):
@@ -74,6 +90,7 @@ class Inspection:
         in_line, running, delayed, failed, consumers, members, paused = await self._count(
             keys.job, keys.held, keys.delayed, keys.failed, keys.consumer, keys.members, keys.paused
         )
+        consumers += await self._waiters()  # only consumers of release 0.8 have keys
         # The counts are separate reads, so they may contradict each other.
         waiting = max(0, in_line - running)
         blocked = halted = 0
@@ -83,6 +100,22 @@ class Inspection:
         return QueueCounts(
             waiting, running, delayed - blocked, failed, consumers, blocked, halted, bool(paused)
         )
+
+    async def _waiters(self) -> int:
+        """Return the number of consumers that wait in the leader."""
+        caller = self.client.caller
+        if caller.dispatcher.directory.level < QUEUES_LEVEL:
+            return 0
+        table, timeout = await caller.connect("count", self.timeout)
+        route = caller.route(table, self.keys.job)
+        query = Query(await_job=AwaitJob(queue=self.keys.prefix, count_only=True))
+        if self.max_staleness is None:
+            return await caller.query(route, query, _WAITERS, timeout)
+        seconds = min(caller.seconds(timeout), LEADER_SECONDS)
+        try:
+            return await caller.query(route, query, _WAITERS, seconds)
+        except (Unavailable, DeadlineExceeded):  # a stale read must work without a leader
+            return 0
 
     async def _count(self, *prefixes: bytes) -> list[int]:
         pages = await self._read(

@@ -11,7 +11,7 @@ ordinary txns and transactions. From feature level 9 on, three rules apply to th
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
@@ -34,7 +34,7 @@ from kvorum_proto.wire.queue_keys import (
     members_of,
     queue_of,
 )
-from kvorum_server.kv.commands.locks import LockTable, sequential_range
+from kvorum_server.kv.commands.locks import LockTable, locked, sequential_range
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.mvcc import Versions, value_of
@@ -47,8 +47,17 @@ AFTER_IDS: Final = b"g"
 """Sorts after every id."""
 
 
+class Available(NamedTuple):
+    jobs: list[bytes]
+    """The ids of free and due jobs."""
+    next_due_ms: int
+    """The earliest future due time, or 0."""
+    has_locked: bool
+    """Whether more jobs may be available once a transaction has ended."""
+
+
 class Queues:
-    __slots__ = ("_changed", "_leases", "_locks", "_versions", "has_rules")
+    __slots__ = ("_changed", "_has_met_lock", "_leases", "_locks", "_versions", "has_rules")
 
     def __init__(self, versions: Versions, leases: LeaseTable, locks: LockTable) -> None:
         self._versions = versions
@@ -58,6 +67,7 @@ class Queues:
         """Whether the level of the current entry has the three rules."""
         self._changed: list[tuple[bytes, bytes]] = []
         """The queue and the id of each job to which the current command must apply rule 1."""
+        self._has_met_lock = False
 
     # --- Adding ---
 
@@ -65,8 +75,9 @@ class Queues:
         versions = self._versions
         queue = command.queue
         if self._locks.held:
-            start, end = sequential_range(queue + PAYLOAD, versions.revision + 1)
-            self._locks.check_write_range(start, end, is_append=True)
+            for kind in (PAYLOAD, LINE):
+                start, end = sequential_range(queue + kind, versions.revision + 1)
+                self._locks.check_write_range(start, end, is_append=True)
         response = result.add_jobs
         response.SetInParent()
         for value in command.values[:]:
@@ -148,17 +159,6 @@ class Queues:
         if options is not None:
             response.options.CopyFrom(options)
 
-    def has_job(self, queue: bytes, now_ms: int) -> bool:
-        """Return whether a claim would succeed. Raise LOCKED if that depends on a transaction."""
-        if self._exists(queue + PAUSED):
-            return False
-        if next(self.free_jobs(queue), b"") or next(self.due_keys(queue, now_ms), b""):
-            return True
-        if self._locks.held:
-            start, end = sequential_range(queue + PAYLOAD, self._versions.revision + 1)
-            self._locks.check_read_range(start, end)
-        return False
-
     def free_jobs(self, queue: bytes) -> Iterator[bytes]:
         """Yield the ids of the jobs in the line that have no claim, oldest first."""
         for job in self._ids(queue + LINE):
@@ -189,6 +189,56 @@ class Queues:
                 deliveries = max(0, self._deliveries(queue, job) - 1)
                 self._versions.put(queue + DELIVERIES + job, b"%d" % deliveries)
                 self._versions.delete(key)
+
+    # --- Waiting (see `replica/job_waiters.py`) ---
+
+    def has_job(self, queue: bytes, now_ms: int) -> bool:
+        """Return whether a claim would succeed. Raise LOCKED if that depends on a transaction."""
+        if self.available(queue, now_ms, 1).jobs:
+            return True
+        if self._locks.held and not self._exists(queue + PAUSED):
+            if not self._locks.may_write(queue + PAUSED):  # a backup hides all jobs
+                raise locked()
+            start, end = sequential_range(queue + PAYLOAD, self._versions.revision + 1)
+            self._locks.check_read_range(start, end)
+        return False
+
+    def available(self, queue: bytes, now_ms: int, jobs_max: int) -> Available:
+        """Return up to `jobs_max` jobs that claims would get now."""
+        if self._exists(queue + PAUSED):
+            return Available([], 0, has_locked=False)
+        if not self._may_change(queue + PAUSED):
+            return Available([], 0, has_locked=True)
+        self._has_met_lock = False
+        jobs = list(islice(self.free_jobs(queue), jobs_max))
+        if len(jobs) == jobs_max:
+            return Available(jobs, 0, has_locked=False)
+        due = islice(self.due_keys(queue, now_ms), jobs_max - len(jobs))
+        jobs += [key[-DIGITS:] for key in due]
+        return Available(jobs, self._next_due_ms(queue, now_ms), self._has_met_lock)
+
+    def _next_due_ms(self, queue: bytes, now_ms: int) -> int:
+        later = queue + LATER
+        start = later + digits_of(now_ms + 1)
+        for key, _ in self._versions.scan(start, later + AFTER_IDS, values=False):
+            due = key[len(later) : len(later) + DIGITS]
+            if _is_id(due):
+                return int(due, 16)
+        return 0
+
+    def take_changed(self) -> dict[bytes, None] | None:
+        """Return the queues whose keys have changed since the last call, or None if unknown."""
+        changed = self._versions.changed_queues
+        self._versions.changed_queues = {}
+        return changed
+
+    def stop_tracking(self) -> None:
+        """Record no changes until the next call of ``take_changed``."""
+        self._versions.changed_queues = None
+
+    @property
+    def lock_releases(self) -> int:
+        return self._locks.releases
 
     # --- The rules ---
 
@@ -267,7 +317,10 @@ class Queues:
         return self._versions.head(key) is not None
 
     def _may_change(self, key: bytes) -> bool:
-        return not self._locks.held or self._locks.may_write(key)
+        if not self._locks.held or self._locks.may_write(key):
+            return True
+        self._has_met_lock = True
+        return False
 
     def _value(self, key: bytes) -> bytes | None:
         version = self._versions.get(key)

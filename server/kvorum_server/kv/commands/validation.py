@@ -249,21 +249,21 @@ class Validator:
     def _job(self, queue: bytes, options: JobOptions) -> None:
         size = max(len(options.group), len(options.key))
         _at_most(NAME_BYTES_MAX, "a fixed number", size, "bytes of a job's group or key")
-        self._queue(queue, size)
+        self.check_queue(queue, size)
         if options.group and options.delay_ms:
             raise _invalid("a job of a group cannot be delayed; omit the delay or the group")
         if options.delay_ms > DELAY_MS_MAX:
             raise _invalid(f"the delay of {options.delay_ms} ms exceeds {DELAY_MS_MAX} ms")
 
     def _claim(self, claim: Claim) -> None:
-        self._queue(claim.queue, 0)
+        self.check_queue(claim.queue)
         if claim.lease <= 0:
             raise _invalid("the lease id of a claim must be positive")
         _at_most(NAME_BYTES_MAX, "a fixed number", len(claim.worker), "bytes of a worker's name")
         if not claim.withdraws:
             self._ttl(claim.ttl_ms)
 
-    def _queue(self, queue: bytes, name_bytes: int) -> None:
+    def check_queue(self, queue: bytes, name_bytes: int = 0) -> None:
         """Validate the prefix of a queue, whose keys may contain a name of `name_bytes`."""
         # Without a tag, the queue's keys would be in different partitions.
         if not queue or queue_of(queue) != queue or tag_of(queue) == queue:
