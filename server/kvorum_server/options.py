@@ -45,6 +45,7 @@ CLIENT_VARIABLES = frozenset(
         "KVORUM_FENCES",
         "KVORUM_FENCING_TOKEN",
         "KVORUM_JOB",
+        "KVORUM_JOB_GROUP",
         "KVORUM_NAMESPACE",
         "KVORUM_PASSWORD",
         "KVORUM_PASSWORD_FILE",

@@ -143,7 +143,7 @@ async def _holder(lock: Lock) -> str:
 
 
 def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    return {TOKEN_VARIABLE: str(held.token), **fence_variables(held.fence), **where.variables}
+    return {TOKEN_VARIABLE: str(held.token), **fence_variables(held), **where.variables}
 
 
 def whoami(process: int | None = None) -> str:

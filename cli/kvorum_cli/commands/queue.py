@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 import tempfile
 from collections.abc import Callable
-from dataclasses import asdict, astuple
+from dataclasses import asdict
 from datetime import datetime
 from typing import TypeVar, get_args
 
@@ -37,6 +37,7 @@ from kvorum_cli.settings import (
 )
 from kvorum_cli.views.output import (
     age_text,
+    as_variable,
     counted,
     escape,
     json_field,
@@ -70,15 +71,24 @@ def queue(context: click.Context) -> None:
     kvorum queue push mail 'to: ada'
     kvorum queue push pictures --file ./picture.png
     kvorum queue push mail 'reminder to: ada' --delay 1h
+    kvorum queue push mail 'invoice 7' --group ada --key invoice-7
     """,
 )
 @click.argument("name")
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the job from a file, '-' for standard input.")
 @click.option("--delay", type=Seconds(zero=True), help="Deliver the job only after this time.")
+@click.option("--group", help="Run the jobs of this group one at a time, in order.")
+@click.option("--key", help="Add no job if one with this key has not started; print that one's ID.")
 @holding_option
 def push(
-    name: str, value: str | None, file: str | None, delay: float | None, holding: list[Fence] | None
+    name: str,
+    value: str | None,
+    file: str | None,
+    delay: float | None,
+    group: str | None,
+    key: str | None,
+    holding: list[Fence] | None,
 ) -> None:
     """Append a job to a queue and print its ID.
 
@@ -91,7 +101,13 @@ def push(
             "input"
         )
     job = call(
-        lambda client: client.queue(name_of(name)).put(content, delay=delay or 0, holding=holding),
+        lambda client: client.queue(name_of(name)).put(
+            content,
+            delay=delay or 0,
+            group=None if group is None else name_of(group),
+            key=None if key is None else name_of(key),
+            holding=holding,
+        ),
         name,
     )
     if settings().json:
@@ -139,9 +155,10 @@ def pop(
     printed and marked as done. Waits for a job, for at most --timeout if given, and exits with 1 if
     none arrives.
 
-    COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
-    above 1 means that an earlier attempt failed. Every job is processed at least once. COMMAND runs
-    as with 'kvorum lock', but the job fences only the writes with --holding.
+    COMMAND receives the job ID in KVORUM_JOB, its group in KVORUM_JOB_GROUP, and the
+    delivery count in KVORUM_DELIVERIES. A count above 1 means that an earlier attempt failed.
+    COMMAND runs as with 'kvorum lock', but a job without a group fences only the writes with
+    --holding.
     """
     if not command:
         standard_output("a command")  # fail before the job is taken
@@ -191,6 +208,7 @@ async def _work(
             return {
                 **environment(taken, where),
                 "KVORUM_JOB": str(taken.id),
+                "KVORUM_JOB_GROUP": as_variable(taken.group or b""),
                 "KVORUM_DELIVERIES": str(taken.deliveries),
             }
 
@@ -209,10 +227,46 @@ async def _work(
 def _print(job: Job) -> None:
     if settings().json:
         fields = {"job": job.id, "deliveries": job.deliveries}
-        write_json({**fields, **json_field("value", job.value)})
+        write_json({**fields, **_content(job)})
     else:
         write_value(job.value, raw=False)
     sys.stdout.flush()  # deliver the job before it is marked as done
+
+
+def _content(job: Job | JobInfo) -> dict[str, object]:
+    """Return the JSON fields of a job that can contain any bytes."""
+    fields: dict[str, object] = {}
+    for name, value in (("group", job.group), ("key", job.key), ("value", job.value)):
+        fields.update({name: None} if value is None else json_field(name, value))
+    return fields
+
+
+@queue.command(cls=Command, examples="kvorum queue pause mail")
+@click.argument("name")
+@holding_option
+def pause(name: str, holding: list[Fence] | None) -> None:
+    """Stop delivering the jobs of a queue.
+
+    Running jobs finish, and 'kvorum queue push' still adds jobs.
+    """
+    call(lambda client: client.queue(name_of(name)).pause(holding=holding), name)
+    _report_pause(name, is_paused=True)
+
+
+@queue.command(cls=Command, examples="kvorum queue resume mail")
+@click.argument("name")
+@holding_option
+def resume(name: str, holding: list[Fence] | None) -> None:
+    """Deliver the jobs of a paused queue again."""
+    call(lambda client: client.queue(name_of(name)).resume(holding=holding), name)
+    _report_pause(name, is_paused=False)
+
+
+def _report_pause(name: str, *, is_paused: bool) -> None:
+    if settings().json:
+        write_json({"paused": is_paused})
+    else:
+        write_line(f"{'paused' if is_paused else 'resumed'} {as_typed(name)}")
 
 
 @queue.command(cls=Command, examples="kvorum queue size mail")
@@ -220,7 +274,7 @@ def _print(job: Job) -> None:
 def size(name: str) -> None:
     """Print the number of unfinished jobs in a queue.
 
-    Running and delayed jobs are counted, but failed jobs are not.
+    Running, delayed and blocked jobs are counted, but failed jobs are not.
     """
     count = call(lambda client: client.queue(name_of(name)).size(), name)
     if settings().json:
@@ -253,7 +307,8 @@ def list_jobs(name: str | None, state: JobState | None, limit: int) -> None:
 
     WORKER shows where a job is running and for how long, or where and when it last failed. Without
     NAME, lists every queue that you may read, with the AGE of its oldest waiting, running or due
-    job. '>' marks a lower bound, because the history has been compacted.
+    job. '>' marks a lower bound, because the history has been compacted. A blocked job waits for
+    an earlier job of its group. A failed job halts its group until it is retried or removed.
     """
     if name is not None:
         _list_jobs(name, state, limit)
@@ -272,15 +327,29 @@ def _list_queues(limit: int) -> None:
         queues = [asdict(info) | json_field("name", info.name) for info in shown]
         write_json({"queues": queues, "more": has_more})
         return
-    table = table_of("NAME", ">WAITING", ">RUNNING", ">DELAYED", ">FAILED", ">CONSUMERS", ">AGE")
-    table.columns[0].no_wrap = False
-    table.columns[0].overflow = "fold"
+    numbers = (*get_args(JobState), "consumers")
+    table = table_of("NAME", *(f">{number.upper()}" for number in numbers), ">AGE", "STATUS")
+    for column in (table.columns[0], table.columns[-1]):
+        column.no_wrap = False
+        column.overflow = "fold"
     for info in shown:
-        counts = map(str, astuple(info.counts))
-        table.add_row(escape(info.name), *counts, age_text(info.age, info.is_older))
+        table.add_row(
+            escape(info.name),
+            *(str(getattr(info.counts, number)) for number in numbers),
+            age_text(info.age, info.is_older),
+            ", ".join(_stoppages(info.counts)) or "-",
+        )
     print_renderables(console(settings().color), table)
     if has_more:
         write_line(f"there are more queues; showing the first {limit}, see --limit")
+
+
+def _stoppages(counts: QueueCounts) -> list[str]:
+    """Return the reasons for which jobs do not start even if the queue has workers."""
+    reasons = ["paused"] if counts.paused else []
+    if counts.halted:
+        reasons.append(counted(counts.halted, "halted group"))
+    return reasons
 
 
 def _list_jobs(name: str, state: JobState | None, limit: int) -> None:
@@ -300,38 +369,51 @@ def _list_jobs(name: str, state: JobState | None, limit: int) -> None:
         write_json({"jobs": jobs, "counts": asdict(counts), "more": has_more})
         return
     rows, has_more, counts = read(_cells)
-    table = table_of(">JOB", "STATE", ">DELIVERIES", "VALUE", "LAST ERROR", "WORKER")
+    columns = [">JOB", "STATE", ">DELIVERIES", "GROUP", "KEY", "VALUE", "LAST ERROR", "WORKER"]
+    for optional in ("GROUP", "KEY"):
+        if not any(row[optional] for row in rows):
+            columns.remove(optional)
+    table = table_of(*columns)
     for column in (table.columns[1], *table.columns[3:]):
         column.no_wrap = False
         column.overflow = "fold"
     for row in rows:
-        table.add_row(*row)
+        table.add_row(*(row[heading] for heading in columns))
     print_renderables(console(settings().color), table)
-    summary = ", ".join(f"{getattr(counts, state)} {state}" for state in get_args(JobState))
-    rest = f"; showing the first {limit}, see --limit" if has_more else ""
-    write_line(summary + rest)
+    states = ", ".join(f"{getattr(counts, state)} {state}" for state in get_args(JobState))
+    rest = [f"showing the first {limit}, see --limit"] if has_more else []
+    write_line("; ".join([states, *_stoppages(counts), *rest]))
 
 
 def _json(job: JobInfo) -> dict[str, object]:
     fields = asdict(job)
-    del fields["id"], fields["value"]
-    return {"job": job.id, **fields, **json_field("value", job.value)}
+    del fields["id"]
+    return {"job": job.id, **fields, **_content(job)}
 
 
-def _cells(job: JobInfo) -> tuple[str, ...]:
+def _cells(job: JobInfo) -> dict[str, str]:
     state: str = job.state
     if job.due is not None:
         state += f" until {_local_time(job.due)}"
-    value = escape(job.value[:SHOWN_VALUE_BYTES])
-    if len(job.value) > SHOWN_VALUE_BYTES:
-        value += "..."
-    error = "-" if job.error is None else escape(job.error.encode())
     worker = "-" if job.worker is None else escape(job.worker.encode())
     if job.age is not None:
         worker += f" for {age_text(job.age, job.is_older)}"
     elif job.failed_at is not None:
         worker += f" at {_local_time(job.failed_at)}"
-    return str(job.id), state, str(job.deliveries), value, error, worker
+    return {
+        ">JOB": str(job.id),
+        "STATE": state,
+        ">DELIVERIES": str(job.deliveries),
+        "GROUP": _shortened(job.group or b""),
+        "KEY": _shortened(job.key or b""),
+        "VALUE": _shortened(job.value),
+        "LAST ERROR": "-" if job.error is None else escape(job.error.encode()),
+        "WORKER": worker,
+    }
+
+
+def _shortened(value: bytes) -> str:
+    return escape(value[:SHOWN_VALUE_BYTES]) + ("..." if len(value) > SHOWN_VALUE_BYTES else "")
 
 
 def _local_time(seconds: float) -> str:

@@ -28,7 +28,14 @@ from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.event_command import EventCommand
 from kvorum_cli.settings import INT64_MAX, Command, Number, call, settings
-from kvorum_cli.views.output import escape, json_field, json_item, json_text, write_line
+from kvorum_cli.views.output import (
+    as_variable,
+    escape,
+    json_field,
+    json_item,
+    json_text,
+    write_line,
+)
 
 STANDARD_OUTPUT = 1
 QUIET_SECONDS = 0.2
@@ -236,7 +243,7 @@ async def run_for(
     """
     variables = {
         "KVORUM_EVENT_KIND": event.kind,
-        "KVORUM_EVENT_KEY": variable(event.key),
+        "KVORUM_EVENT_KEY": as_variable(event.key),
         "KVORUM_EVENT_REVISION": str(event.revision),
         **cluster,
     }
@@ -258,11 +265,6 @@ def _check_exit_code(code: int, revision: int, remedy: str) -> None:
             f"the --exec command failed with exit code {code} at revision {revision}, so the "
             f"watch stopped; {remedy}",
         )
-
-
-def variable(key: bytes) -> str:
-    """Decode `key` for an environment variable, which cannot contain a NUL."""
-    return escape(key) if b"\x00" in key else os.fsdecode(key)
 
 
 @contextmanager

@@ -7,7 +7,7 @@ archive is in ``internals.archive``, so that the other commands start without it
 from collections.abc import Sequence
 from datetime import datetime
 
-from kvorum import AsyncClient, ClusterStatus, Fence, Lock
+from kvorum import AsyncClient, ClusterStatus, Fence, Job, Lock
 from kvorum._archive.errors import ArchiveIOError, InvalidArchive
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._cluster.status import cluster_status
@@ -38,6 +38,7 @@ __all__ = [
     "prefix_end",
     "readable_point",
     "revision_hint",
+    "script_fence",
     "status_at",
     "undo_since",
 ]
@@ -56,9 +57,17 @@ async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: dat
 def fence_context(fence: Fence) -> None:
     """If `fence` is exclusive, make it a default of all later writes in the current context."""
     _, kind, name, holder = fence._key.split(b"\0")
-    if kind not in (b"queue", b"semaphore") and not holder.startswith(b"read/"):
+    is_shared = kind in (b"queue", b"semaphore") or holder.startswith(b"read/")
+    if fence._job_group or not is_shared:
         # Only a node can detect the loss of another process's hold.
-        Block().start(fence, (kind, name), loss=lambda: None)
+        Block().start(fence, (kind, name, fence._job_group), loss=lambda: None)
+
+
+def script_fence(held: Lock | Job) -> Fence:
+    """Return the fence of `held`, with the group of a job, which `fence_context` needs."""
+    fence = held.fence
+    group = held.group if isinstance(held, Job) else None
+    return Fence(fence._cluster, fence._key, fence._token, group or b"")
 
 
 def has_expired(lock: Lock) -> bool:

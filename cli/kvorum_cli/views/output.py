@@ -45,6 +45,11 @@ def escape(value: bytes) -> str:
     return printable(value.decode(errors="surrogateescape").replace("\\", "\\\\"))
 
 
+def as_variable(name: bytes) -> str:
+    """Decode `name` for an environment variable, which cannot contain a NUL."""
+    return escape(name) if b"\x00" in name else os.fsdecode(name)
+
+
 def name_of(word: str) -> str | bytes:
     r"""Return `word` as str if it is UTF-8, which reads better in errors, and else as bytes.
 

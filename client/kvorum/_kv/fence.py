@@ -23,12 +23,23 @@ class Fence:
     another thread or process. It can be pickled, or converted with `str` and `parse`.
     """
 
-    __slots__ = ("_caller", "_cluster", "_encoded", "_group", "_key", "_lose", "_token")
+    __slots__ = (
+        "_caller",
+        "_cluster",
+        "_encoded",
+        "_group",
+        "_job_group",
+        "_key",
+        "_lose",
+        "_token",
+    )
 
-    def __init__(self, cluster: bytes, key: bytes, token: int) -> None:
+    def __init__(self, cluster: bytes, key: bytes, token: int, job_group: bytes = b"") -> None:
         self._cluster = cluster
         self._key = bytes(key)
         self._token = token
+        self._job_group = job_group
+        """Set for the script of a grouped job, whose commands this fence covers by default."""
         self._encoded = b""
         self._group = 0
         """`_locate` sets these two. Encoded fences can be concatenated."""
@@ -36,13 +47,14 @@ class Fence:
         self._lose: Callable[[], None] | None = None
 
     def __str__(self) -> str:
-        return f"{self._cluster.hex()}-{self._key.hex()}-{self._token}"
+        text = f"{self._cluster.hex()}-{self._key.hex()}-{self._token}"
+        return f"{text}+{self._job_group.hex()}" if self._job_group else text
 
     def __repr__(self) -> str:
         return f"<Fence of {self._name}, token {self._token}>"
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Fence, (self._cluster, self._key, self._token)
+        return Fence, (self._cluster, self._key, self._token, self._job_group)
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -63,8 +75,11 @@ class Fence:
                 await kv.put("report", "done", holding=Fence.parse(str(lock.fence)))
         """
         try:
-            cluster, key, token = text.split("-")
-            fence = cls(bytes.fromhex(cluster), bytes.fromhex(key), int(token))
+            hold, _, group = text.partition("+")
+            cluster, key, token = hold.split("-")
+            fence = cls(
+                bytes.fromhex(cluster), bytes.fromhex(key), int(token), bytes.fromhex(group)
+            )
         except ValueError:
             fence = cls(b"", b"", 0)  # rejected below
         # A recipe's key has a zero byte before its kind, before its name and after its name.

@@ -58,7 +58,12 @@ def inherited(lock: Lock) -> Iterator[None]:
 def state_of(kv: Client) -> list[object]:
     values = [(item.key, item.value) for item in kv.scan(prefix="k")]
     jobs = [(job.value, job.state) for job in kv.queue("work").jobs()]
-    return [values, jobs, kv.counter("{striped}", mode="striped").get()]
+    return [
+        values,
+        jobs,
+        kv.queue("work").counts().paused,
+        kv.counter("{striped}", mode="striped").get(),
+    ]
 
 
 def prepare(kv: Client, line: str) -> list[str]:
@@ -66,6 +71,7 @@ def prepare(kv: Client, line: str) -> list[str]:
     Path("all.txn").write_text("then\n" + "".join(f"put {key} 2\n" for key in BEFORE))
     Path("keys.env").write_text("".join(f"{key}=2\n" for key in BEFORE))
     kv.counter("{striped}", mode="striped").set(1)
+    (kv.queue("work").pause if "resume" in line else kv.queue("work").resume)()
     kv.put("k0", "0")
     kv.put_many(BEFORE)
     revision = kv.get("k0").mod_revision
@@ -88,6 +94,8 @@ WRITES = [
     "queue remove work {job}",
     "queue retry work {job}",
     "queue clear work --yes",
+    "queue pause work",
+    "queue resume work",
     "import keys.env",
     "revert k0 --before {revision} --yes",
 ]
@@ -158,6 +166,20 @@ def test_script_writes_under_the_hold_and_a_daemon_outlives_it(
     monkeypatch.setenv(FENCES_VARIABLE, Path("fences").read_text())
     kvorum("put", "late", "1", code=default_code)
     kvorum("put", "late", "1", "--holding", code=Exit.LOST)
+
+
+def test_grouped_job_fences_its_script_by_default(
+    kvorum: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kvorum("queue", "push", "grouped", "job", "--group", "Größe $(id)\n")
+    put = shlex.join([*PROGRAM, "put", "early", "1"])
+    script = f'echo "${FENCES_VARIABLE}" > fences; printf %s "$KVORUM_JOB_GROUP" > group; {put}'
+    kvorum("queue", "pop", "grouped", "--ttl", "1m", "--", "sh", "-c", script)
+    assert kvorum("get", "early") == "1\n"
+    assert Path("group").read_text() == "Größe $(id)\n"
+    monkeypatch.setenv(FENCES_VARIABLE, Path("fences").read_text())
+    assert "the job of 'grouped' is no longer held" in kvorum("put", "late", "1", code=Exit.LOST)
+    kvorum("put", "late", "1", "--no-holding")
 
 
 def test_daemon_that_acquires_the_same_lock_again_may_write(kvorum: Shell, kv: Client) -> None:

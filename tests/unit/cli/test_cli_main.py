@@ -168,7 +168,7 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
         ("elect scheduler", "elect: the command is missing: kvorum elect NAME -- COMMAND"),
         ("elect scheduler --observe --again",
          "elect: --observe cannot be used with COMMAND, --value or --again"),
-        ("queue pus mail x", "queue: unknown command 'pus'; did you mean 'push'?"),
+        ("queue pus mail x", "queue: unknown command 'pus'; did you mean 'push' or 'pause'?"),
         ("queue push mail", "queue push: the job is missing: give its content as VALUE, "
          "with --file, or as '-' for standard input"),
         ("lease revoke x", "lease revoke: invalid value for 'LEASE': 'x' is not an integer"),

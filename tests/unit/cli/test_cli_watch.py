@@ -3,7 +3,8 @@
 import pytest
 
 from kvorum import Event, Item
-from kvorum_cli.commands.watch import json_event, text_event, variable
+from kvorum_cli.commands.watch import json_event, text_event
+from kvorum_cli.views.output import as_variable
 
 BEFORE = Item(b"a", b"old", 2, 3, 2)
 PUT = Event("put", b"a", b"new\n", 4, BEFORE, create_revision=2, version=3, lease=7)
@@ -36,5 +37,5 @@ def test_event_formats_as_json() -> None:
 
 
 def test_key_in_variable_is_escaped_only_if_needed() -> None:
-    assert variable(b"a\\b") == "a\\b"
-    assert variable(b"a\\\x00") == r"a\\\x00", "a variable cannot contain a NUL byte"
+    assert as_variable(b"a\\b") == "a\\b"
+    assert as_variable(b"a\\\x00") == r"a\\\x00", "a variable cannot contain a NUL byte"

@@ -163,7 +163,7 @@ def test_commands_delay_list_retry_and_remove_jobs(cluster, capfdbinary):
     assert first["error"] == "ChildProcessError: exit code 143"
     listed = kvorum("queue", "list", "cli")
     assert "[red]\\x1b" in listed
-    assert listed.endswith("0 waiting, 0 running, 1 delayed, 1 failed\n")
+    assert listed.endswith("0 waiting, 0 running, 1 delayed, 0 blocked, 1 failed\n")
     assert kvorum("queue", "retry", "cli") == "retried 1 job\n"
     kvorum("queue", "retry", "cli", str(failing), code=1)
     assert kvorum("queue", "remove", "cli", str(delayed)) == "removed 1 job\n"
