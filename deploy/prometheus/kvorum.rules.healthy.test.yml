@@ -47,6 +47,11 @@ tests:
       - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="delayed"}', values: "90000x120"}
       - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="mail", state="failed"}', values: "0x120"}
       - {series: 'kvorum_queue_oldest_job_age_seconds{job="kvorum", instance="n1", queue="mail"}', values: "1x60 0+60x10 1x50"}
+      # Another queue is paused for 45 minutes.
+      - {series: 'kvorum_queue_paused{job="kvorum", instance="n1", queue="sms"}', values: "0x10 1x45 0x65"}
+      - {series: 'kvorum_queue_halted_groups{job="kvorum", instance="n1", queue="sms"}', values: "0x120"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="sms", state="waiting"}', values: "0x10 5000x45 0x65"}
+      - {series: 'kvorum_queue_oldest_job_age_seconds{job="kvorum", instance="n1", queue="sms"}', values: "0x10 0+60x45 0x65"}
       # Prometheus may not read two other queues, and one scrape is too slow.
       - {series: 'kvorum_queues_omitted{job="kvorum", instance="n1", reason="permission"}', values: "2x120"}
       - {series: 'kvorum_queues_omitted{job="kvorum", instance="n1", reason="error"}', values: "0x60 1 0x60"}

@@ -457,6 +457,28 @@ tests:
           - {labels: '{alertname="KvorumQueueJobsFailed", severity="warning", job="kvorum", queue="mail"}', value: 1}
       - {expr: *now, eval_time: 3h40m, exp_samples: []}
 
+  - name: one queue is paused, one has a halted group, and one has a slow group
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_queue_paused{job="kvorum", instance="n1", queue="paused"}', values: "1x274 0x20"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="paused", state="waiting"}', values: "2000x274 0x20"}
+      - {series: 'kvorum_queue_oldest_job_age_seconds{job="kvorum", instance="n1", queue="paused"}', values: "0+60x274 0x20"}
+      - {series: 'kvorum_queue_halted_groups{job="kvorum", instance="n1", queue="halted"}', values: "1x274 0x20"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="halted", state="blocked"}', values: "2000x274 0x20"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="halted", state="waiting"}', values: "3x294"}
+      - {series: 'kvorum_queue_paused{job="kvorum", instance="n1", queue="slow"}', values: "0x294"}
+      - {series: 'kvorum_queue_halted_groups{job="kvorum", instance="n1", queue="slow"}', values: "0x294"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="slow", state="blocked"}', values: "2000x274 0x20"}
+      - {series: 'kvorum_queue_jobs{job="kvorum", instance="n1", queue="slow", state="waiting"}', values: "0x294"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 4h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumQueuePaused", severity="warning", job="kvorum", queue="paused"}', value: 1}
+          - {labels: '{alertname="KvorumQueueGroupsHalted", severity="warning", job="kvorum", queue="halted"}', value: 1}
+          - {labels: '{alertname="KvorumQueueBacklog", severity="warning", job="kvorum", queue="slow"}', value: 1}
+      - {expr: *now, eval_time: 4h40m, exp_samples: []}
+
   - name: Prometheus may read no queue of one cluster, and only some queues of another
     interval: 1m
     input_series:

@@ -445,18 +445,30 @@ groups:
   # The thresholds suit jobs that take seconds. Use the label `queue` to give a queue its own rule.
   - name: kvorum.queues
     rules:
+      # Blocked jobs count only while no group is halted, because workers cannot help such a group.
       - alert: KvorumQueueBacklog
-        expr: max by (job, queue) (last_over_time(kvorum_queue_jobs{state="waiting"}[2m])) > 1000
+        expr: >-
+          sum by (job, queue) (max by (job, queue, state) (
+            last_over_time(kvorum_queue_jobs{state="waiting"}[2m])
+            or (
+              last_over_time(kvorum_queue_jobs{state="blocked"}[2m])
+              unless on (job, queue) last_over_time(kvorum_queue_halted_groups[2m]) > 0
+            )
+          )) > 1000
+          unless on (job, queue) last_over_time(kvorum_queue_paused[2m]) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} jobs are waiting in the queue {{ $labels.queue }}"
           description: >-
             More than 1,000 jobs are waiting in the queue. Jobs arrive faster than the workers
-            complete them. Check that the workers are running, or start more of them.
+            complete them. Check that the workers are running, or start more of them. The jobs of
+            one group need faster workers, because they run one at a time.
           manual: docs/operate/monitoring.md#queues
       - alert: KvorumQueueJobTooOld
-        expr: max by (job, queue) (last_over_time(kvorum_queue_oldest_job_age_seconds[2m])) > 900
+        expr: >-
+          max by (job, queue) (last_over_time(kvorum_queue_oldest_job_age_seconds[2m])) > 900
+          unless on (job, queue) last_over_time(kvorum_queue_paused[2m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -475,6 +487,26 @@ groups:
           description: >-
             The queue has failed jobs. These jobs are not delivered again. 'kvorum queue list NAME
             --state failed' shows their errors. Fix the cause, and then retry or remove the jobs.
+          manual: docs/operate/monitoring.md#queues
+      - alert: KvorumQueueGroupsHalted
+        expr: max by (job, queue) (last_over_time(kvorum_queue_halted_groups[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Halted groups in the queue {{ $labels.queue }}: {{ $value | humanize }}"
+          description: >-
+            A failed job blocks the later jobs of its group. 'kvorum queue list NAME --state failed'
+            shows the group and the error. Fix the cause, and then retry or remove the job.
+          manual: docs/operate/monitoring.md#queues
+      - alert: KvorumQueuePaused
+        expr: max by (job, queue) (last_over_time(kvorum_queue_paused[2m])) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ $labels.queue }} is paused"
+          description: >-
+            The queue is paused, which silences the alerts for its backlog and its oldest job.
+            'kvorum queue resume NAME' delivers its jobs again.
           manual: docs/operate/monitoring.md#queues
       # A Prometheus user may be meant to read only some queues, but not none.
       - alert: KvorumQueuesOmitted

@@ -396,7 +396,7 @@ def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:
 def _queue_metrics(survey: Survey) -> Iterator[Metric]:
     jobs = GaugeMetricFamily(
         "kvorum_queue_jobs",
-        "Jobs, by 'queue' and 'state': waiting, running, delayed or failed.",
+        "Jobs, by 'queue' and 'state': waiting, running, delayed, blocked or failed.",
         labels=("queue", "state"),
     )
     consumers = GaugeMetricFamily(
@@ -409,6 +409,14 @@ def _queue_metrics(survey: Survey) -> Iterator[Metric]:
         "Time since the oldest waiting, running or due job became available; 0 if there is none.",
         labels=("queue",),
     )
+    paused = GaugeMetricFamily(
+        "kvorum_queue_paused", "1 if the queue is paused, else 0.", labels=("queue",)
+    )
+    halted = GaugeMetricFamily(
+        "kvorum_queue_halted_groups",
+        "Groups of jobs that do not continue until their failed job is retried or removed.",
+        labels=("queue",),
+    )
     for queue in survey.queues:
         # Doubling the backslashes keeps the labels of different names distinct.
         name = queue.name.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
@@ -416,6 +424,8 @@ def _queue_metrics(survey: Survey) -> Iterator[Metric]:
             jobs.add_metric((name, state), getattr(queue.counts, state))
         consumers.add_metric((name,), queue.counts.consumers)
         ages.add_metric((name,), queue.age or 0)
+        paused.add_metric((name,), int(queue.counts.paused))
+        halted.add_metric((name,), queue.counts.halted)
     omitted = GaugeMetricFamily(
         "kvorum_queues_omitted",
         "Queues that this scrape lacks, by 'reason': permission, limit or error.",
@@ -423,7 +433,7 @@ def _queue_metrics(survey: Survey) -> Iterator[Metric]:
     )
     for reason in OMISSION_REASONS:
         omitted.add_metric((reason,), survey.omitted[reason])
-    yield from (jobs, consumers, ages, omitted)
+    yield from (jobs, consumers, ages, paused, halted, omitted)
 
 
 def _limit_metrics(status: StatusResponse) -> Iterator[Metric]:

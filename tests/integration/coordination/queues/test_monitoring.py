@@ -1,11 +1,13 @@
 """The metrics of queues and ``kvorum queue list``, on real nodes."""
 
+import asyncio
 import os
 import re
 import ssl
 import tracemalloc
 from base64 import b64encode
 from contextlib import suppress
+from subprocess import PIPE
 
 import aiohttp
 import pytest
@@ -13,10 +15,12 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum import AsyncClient, Client, PermissionDenied
 from kvorum._recipes.queues import inspection
+from kvorum_cli.exits import Exit
 from kvorum_server.gateway import queue_survey
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.kit.guarded import PASSWORD, guarded_cluster
 from tests.kit.local_node import local_node
+from tests.kit.shell import KVORUM
 from tests.simulator.scenarios.queues.steps import fail
 
 
@@ -49,6 +53,19 @@ async def test_one_node_reports_the_counts_and_the_age_of_a_queue(cluster, kv):
     counts = {"waiting": 2, "running": 1, "delayed": 3, "failed": 1}
     assert {state: metrics["queue_jobs", "measured", state] for state in counts} == counts
     assert metrics["queue_oldest_job_age_seconds", "measured"] > 0
+
+
+async def test_metrics_distinguish_a_pause_and_a_halted_group_from_a_backlog(tmp_path):
+    async with local_node(tmp_path) as node, AsyncClient(node.config.listen) as kv:
+        queue = kv.queue("halted", deliveries_max=1)
+        await queue.put_many(["job"] * 4, group="ada")
+        await fail(queue)
+        await kv.queue("paused").pause()
+        metrics = await scrape(f"http://{node.config.listen}")
+    assert [metrics["queue_jobs", "halted", state] for state in ("waiting", "blocked")] == [0, 3]
+    assert metrics["queue_oldest_job_age_seconds", "halted"] == 0
+    assert [metrics["queue_halted_groups", name] for name in ("halted", "paused")] == [1, 0]
+    assert [metrics["queue_paused", name] for name in ("halted", "paused")] == [0, 1]
 
 
 async def test_scrape_keeps_names_as_text_and_counts_the_queues_that_it_omits(
@@ -141,7 +158,7 @@ def test_list_shows_the_queues_and_the_workers_of_jobs(cluster, kvorum):
             jobs = kvorum("queue", "list", "[b]listed\n")
             failed, running, _ = kvorum.json("queue", "list", "[b]listed\n")["jobs"]
         queue.clear()
-    assert re.search(r"^\[b\]listed\\\S+ +1 +1 +0 +1 +0 +\d:\d\d:\d\d", queues, re.MULTILINE)
+    assert re.search(r"^\[b\]listed\\\S+ +1 +1 +0 +0 +1 +0 +\d:\d\d:\d\d", queues, re.MULTILINE)
     (info,) = [info for info in listed if info["name"] == "[b]listed\n"]
     assert (info["counts"]["failed"], info["age"] > 0) == (1, True)
     assert re.search(rf"OSError: down .*process {os.getpid()} at \d{{4}}-", jobs)
@@ -149,6 +166,45 @@ def test_list_shows_the_queues_and_the_workers_of_jobs(cluster, kvorum):
     assert failed["worker"] == running["worker"] is not None
     assert (failed["failed_at"] > 0, running["age"] > 0) == (True, True)
     assert "give the queue's NAME" in kvorum("queue", "list", "--state", "failed", code=2)
+
+
+def test_cli_shows_groups_keys_and_the_pause(kvorum):
+    push = ("queue", "push", "ordered", "job", "--group", "[b]ada\x1b")
+    kvorum(*push)
+    assert kvorum(*push, "--key", "\udcff") == kvorum(*push, "--key", "\udcff")
+    kvorum("queue", "pop", "ordered", "--deliveries-max", "1", "--", "false", code=1)
+    assert kvorum("queue", "pause", "ordered") == "paused ordered\n"
+    queues = kvorum("queue", "list")
+    assert re.search(r"^ordered +0 +0 +0 +1 +1 +0 +- +paused, 1 halted group", queues, re.MULTILINE)
+    jobs = kvorum("queue", "list", "ordered", "--state", "blocked")
+    assert re.search(r"blocked +0 +\[b\]ada\\x1b +\\xff +job", jobs)
+    assert jobs.endswith("1 blocked, 1 failed; paused; 1 halted group\n")
+    listed = kvorum.json("queue", "list", "ordered")
+    failed, blocked = listed["jobs"]
+    assert (failed["group"], failed["key"]) == ("[b]ada\x1b", None)
+    assert (blocked["key"], blocked["key_encoding"]) == ("/w==", "base64")
+    assert (listed["counts"]["paused"], listed["counts"]["halted"]) == (True, 1)
+    assert kvorum("queue", "clear", "ordered", "--state", "blocked", "--yes") == "removed 1 job\n"
+    kvorum("queue", "retry", "ordered")
+    assert "no job arrived" in kvorum("queue", "pop", "ordered", "--timeout", "0.5", code=1)
+    assert kvorum.json("queue", "resume", "ordered") == {"paused": False}
+    assert kvorum.json("queue", "pop", "ordered")["group"] == "[b]ada\x1b"
+    assert "group" in kvorum(*push, "--delay", "1", code=Exit.REFUSED)
+    assert "key" in kvorum(*push, "--key", "", code=Exit.REFUSED)
+
+
+async def test_cli_at_level_8_names_the_command_that_raises_the_level(tmp_path):
+    async with local_node(tmp_path, initial_level=8) as node:
+
+        async def run(*arguments):
+            process = await asyncio.create_subprocess_exec(
+                *KVORUM, "--endpoints", node.config.listen, "queue", *arguments, stderr=PIPE
+            )
+            return (await process.communicate())[1].decode()
+
+        assert await run("push", "mail", "job") == ""
+        for line in ("pop mail -- true", "pause mail", "push mail job --group ada"):
+            assert "run 'kvorum cluster level 9'" in await run(*line.split())
 
 
 def test_memory_of_a_list_does_not_grow_with_the_values_that_it_truncates(
