@@ -149,6 +149,11 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             results = await moving_window.measure(directory, rounds, _log)
         case "fences":
             results = await fences.measure(directory, rounds, _log)
+        case "idle" if options.baseline:
+            workers = options.clients or idle_workers.CPU_WORKERS
+            results = await idle_workers.measure_cpu(
+                directory, rounds, workers, options.baseline, _log
+            )
         case "idle":
             workers = options.clients or idle_workers.WORKERS
             results = await idle_workers.measure(directory, rounds, workers, _log)
@@ -268,7 +273,7 @@ def _parser() -> argparse.ArgumentParser:
         "--baseline",
         type=_baseline,
         metavar="DIR",
-        help="installed packages, for revisions, queues, bulk, bursts and storage",
+        help="installed packages, for revisions, queues, idle, bulk, bursts and storage",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
     add("--clients", type=int, help="for availability and idle (default: depends on the row)")

@@ -2,25 +2,33 @@
 
 Each worker has its own client, as if it were a separate process. The nodes count the requests, so
 that writes that lose a race are included.
+
+With --baseline, measure instead the CPU time of the nodes for 500 workers that get no job.
 """
 
 import asyncio
 import contextlib
+import os
+import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 from bench.large import Results
 from bench.request_counts import request_counts
+from bench.systems import ROOT, KvorumSystem, baseline_packages
 from kvorum import AsyncClient, Queue
-from tests.kit.cluster import Cluster, eventually, running_cluster
+from tests.kit.cluster import Cluster, eventually, python_path, running_cluster
+from tests.kit.cpu_time import cpu_seconds
 
 WORKERS = 60
+CPU_WORKERS = 500
+CPU_ROUND_SECONDS = 12
+"""Five rounds include two renewals of each worker's waiting query."""
 JOBS = 5
 DELAY_SECONDS = 0.5
 TIMEOUT_SECONDS = 120
-TTL_SECONDS = 3600
-"""Longer than the benchmark, so that no worker has to renew its lease."""
-WRITES = ("txn", "put", "delete", "lease_grant", "lease_revoke")
+WRITES = ("add_jobs", "claim", "txn", "put", "delete", "lease_grant", "lease_revoke")
 
 
 async def measure(
@@ -51,7 +59,7 @@ async def measure(
 
 
 async def _work(kv: AsyncClient, finished: asyncio.Queue[None]) -> None:
-    queue = kv.queue("jobs", ttl=TTL_SECONDS)
+    queue = kv.queue("jobs")
     while True:
         async with queue.take():
             pass
@@ -77,3 +85,53 @@ async def _cost(
     requests = await asyncio.to_thread(request_counts, cluster) - before
     writes = sum(requests[operation] for operation in WRITES)
     return writes / JOBS, (requests.total() - writes) / JOBS
+
+
+async def measure_cpu(
+    directory: Path, rounds: int, workers: int, baseline: Path, log: Callable[[str], None]
+) -> Results:
+    """Measure both revisions concurrently, each with its own cluster and client library."""
+    results = Results()
+    packages = baseline_packages(baseline, directory)
+    async with contextlib.AsyncExitStack() as stack:
+        systems = [
+            await _with_idle_workers(stack, directory / name, modules, workers)
+            for name, modules in (("current", None), ("baseline", packages))
+        ]
+
+        def used() -> list[float]:
+            return [sum(map(cpu_seconds, system.processes)) for system in systems]
+
+        for number in range(1, rounds + 1):
+            before, started = used(), time.monotonic()
+            await asyncio.sleep(CPU_ROUND_SECONDS)
+            percent = 100 / (time.monotonic() - started)
+            new, old = (percent * (end - start) for start, end in zip(before, used(), strict=True))
+            values = {
+                "node CPU, % of a core": new,
+                "node CPU of the baseline, % of a core": old,
+                "node CPU relative to the baseline": new / old,
+            }
+            log(f"round {number}: {values}")
+            results.add(values)
+    return results
+
+
+async def _with_idle_workers(
+    stack: contextlib.AsyncExitStack, directory: Path, modules: Path | None, workers: int
+) -> KvorumSystem:
+    directory.mkdir()
+    system = KvorumSystem(Cluster(directory), modules)
+    stack.callback(system.end)
+    await system.start()
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "bench.idle_load", system.cluster.endpoints, str(workers)),
+        stdout=asyncio.subprocess.PIPE,
+        cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": python_path(modules)},
+    )
+    assert process.stdout is not None
+    assert await process.stdout.readline(), "the workers exited; see their error above"
+    stack.push_async_callback(process.wait)
+    stack.callback(process.kill)
+    return system

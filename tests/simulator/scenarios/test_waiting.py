@@ -62,23 +62,12 @@ async def open_barrier(kv: AsyncClient) -> AsyncIterator[None]:
     yield
 
 
-@asynccontextmanager
-async def empty_queue(kv: AsyncClient) -> AsyncIterator[None]:
-    yield
-    await kv.queue("mail").put("to: ada")
-
-
-def job(kv: AsyncClient) -> AbstractAsyncContextManager[Any]:
-    return kv.queue("mail", ttl=60).take()
-
-
 SCENES: list[tuple[Scene, Scene]] = [
     (lock, lock),
     (permit, permit),
     (leadership, leadership),
     (leadership, no_leader),
     (closed_barrier, open_barrier),
-    (empty_queue, job),
 ]
 """Pairs of context managers for two clients. Entering the second blocks until the first exits."""
 
@@ -90,12 +79,7 @@ def cut_off(setup: ProcessCluster, kv: AsyncClient) -> bool:
     """
     cluster = setup.cluster
     streams = kv._caller.connections.watches._streams.values()
-    # A consumer's second watch, for delayed jobs, may be on another node.
-    (serving,) = {
-        cluster.endpoints[stream.link.address]
-        for stream in streams
-        if any(b"later/" not in feed.create.key for feed in stream.feeds.values())
-    }
+    (serving,) = {cluster.endpoints[stream.link.address] for stream in streams if stream.feeds}
     node = next(node for node in cluster.members if node.number == serving)
     assert node.manager is not None
     if any(replica.is_leader for replica in node.manager.replicas.values()):

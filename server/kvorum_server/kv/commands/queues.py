@@ -159,11 +159,27 @@ class Queues:
         if options is not None:
             response.options.CopyFrom(options)
 
+    def is_open(self, queue: bytes) -> bool:
+        """Return whether `queue` is neither paused nor locked as a whole, as it is in a backup."""
+        return not self._exists(queue + PAUSED) and self._may_change(queue + PAUSED)
+
     def free_jobs(self, queue: bytes) -> Iterator[bytes]:
         """Yield the ids of the jobs in the line that have no claim, oldest first."""
-        for job in self._ids(queue + LINE):
-            if not self._exists(queue + HELD + job) and self._may_change(queue + LINE + job):
+        cursor = self._versions.queue_index.cursor(queue)
+        line, held = queue + LINE, queue + HELD
+        for job in sorted(cursor.touched):
+            if not (_is_id(job) and self._exists(line + job)) or self._exists(held + job):
+                cursor.touched.remove(job)
+            elif self._may_change(line + job):
                 yield job
+        are_all_running = True
+        for job in self._ids(line, cursor.start):
+            if are_all_running:
+                cursor.start = job
+            if not self._exists(held + job):
+                are_all_running = False
+                if self._may_change(line + job):
+                    yield job
 
     def due_keys(self, queue: bytes, now_ms: int) -> Iterator[bytes]:
         """Yield the keys under ``later/`` whose time has come, earliest first."""
@@ -205,11 +221,9 @@ class Queues:
 
     def available(self, queue: bytes, now_ms: int, jobs_max: int) -> Available:
         """Return up to `jobs_max` jobs that claims would get now."""
-        if self._exists(queue + PAUSED):
-            return Available([], 0, has_locked=False)
-        if not self._may_change(queue + PAUSED):
-            return Available([], 0, has_locked=True)
         self._has_met_lock = False
+        if not self.is_open(queue):
+            return Available([], 0, self._has_met_lock)
         jobs = list(islice(self.free_jobs(queue), jobs_max))
         if len(jobs) == jobs_max:
             return Available(jobs, 0, has_locked=False)
@@ -228,13 +242,11 @@ class Queues:
 
     def take_changed(self) -> dict[bytes, None] | None:
         """Return the queues whose keys have changed since the last call, or None if unknown."""
-        changed = self._versions.changed_queues
-        self._versions.changed_queues = {}
-        return changed
+        return self._versions.queue_index.take_changed()
 
     def stop_tracking(self) -> None:
         """Record no changes until the next call of ``take_changed``."""
-        self._versions.changed_queues = None
+        self._versions.queue_index.changed = None
 
     @property
     def lock_releases(self) -> int:
@@ -326,8 +338,8 @@ class Queues:
         version = self._versions.get(key)
         return None if version is None else value_of(version)
 
-    def _ids(self, prefix: bytes) -> Iterator[bytes]:
-        for key, _ in self._versions.scan(prefix, prefix + AFTER_IDS, values=False):
+    def _ids(self, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+        for key, _ in self._versions.scan(prefix + start, prefix + AFTER_IDS, values=False):
             job = key[len(prefix) :]
             if _is_id(job):
                 yield job
