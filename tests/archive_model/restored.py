@@ -5,6 +5,7 @@ import math
 import random
 import shutil
 from contextlib import closing
+from dataclasses import replace
 
 from kvorum import LeaseNotFound
 from kvorum_server.config import Config
@@ -15,7 +16,7 @@ from kvorum_server.storage.rocksdb import RocksEngine
 from tests.archive_model.contents import contents_of, header_of
 from tests.archive_model.history import catalog_of, fingerprint, lease_fields, read_partition
 from tests.archive_model.site import Site
-from tests.archive_model.workload import RECIPE_TTL, TTLS, stated_lease
+from tests.archive_model.workload import RECIPE_TTL, TTLS, group_of, stated_lease
 from tests.simulator.world.disk import SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 
@@ -27,7 +28,7 @@ RENEWAL_SECONDS = 2
 def check_restored_cluster(seed, state, directory, partitions, contents, recipes):
     """Restore the archived `state`, with its checked `contents`, into `directory`."""
     site = Site(seed, partitions)
-    site.mount(_restore(state, directory))
+    site.mount(restored_disk(state, directory))
 
     async def check(kv):
         await kv.count()  # the TTLs start with the election
@@ -43,7 +44,7 @@ def check_restored_cluster(seed, state, directory, partitions, contents, recipes
         raise errors.exceptions[0] from None
 
 
-def _restore(state, directory):
+def restored_disk(state, directory, partitions=None):
     """Run ``kvorum-server restore``, and return its result as a simulated disk."""
     directory.mkdir()
     file, data = directory / "backup", directory / "data"
@@ -54,7 +55,7 @@ def _restore(state, directory):
     wanted = Restore(
         file=file, data=data, name="n1", cluster=cluster, token="t", replicas=1, revision_min=first
     )
-    restore(wanted, lambda *_: None)
+    restore(replace(wanted, partitions=partitions), lambda *_: None)
     disk, engine = SimulatedDisk(random.Random(0)), SimulatedEngine(random.Random(0))
     for path in (data / "log").glob("*.wal"):
         copy = disk.create(path.name, path.stat().st_size)
@@ -116,6 +117,11 @@ async def _check_recipes(kv, recipes):
     async with kv.lock("lock", timeout=1) as lock:
         assert lock.token > recipes.token, "a fencing token is reused"
     queue, jobs = kv.queue("jobs"), []
+    counts = await queue.counts()
+    assert counts.paused == recipes.is_paused, "the queue's pause differs"
+    groups = [group_of(job) for job in recipes.jobs if group_of(job)]
+    assert counts.blocked == len(groups) - len(set(groups)), "the queue's groups differ"
+    await queue.resume()
     for _ in range(await queue.size()):
         async with queue.take(timeout=1) as job:
             jobs.append(job.value)

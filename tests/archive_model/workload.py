@@ -29,7 +29,13 @@ class Recipes:
 
     counters: dict = field(default_factory=lambda: dict.fromkeys(COUNTER_MODES, 0))
     jobs: tuple = ()
+    is_paused: bool = False
     token: int = 0
+
+
+def group_of(job):
+    """Return the group of the job with the value `job`, or None."""
+    return (None, b"one", b"two")[int(job.split()[1]) % 3]
 
 
 def stated_lease(key, value):
@@ -213,10 +219,16 @@ class Workload:
 
     async def _add_job(self):
         job = b"job %d" % next(self._numbers)
-        await self._kv.queue("jobs").put(job)
+        await self._kv.queue("jobs").put(job, group=group_of(job), key=job)
         self.recipes = replace(self.recipes, jobs=(*self.recipes.jobs, job))
+        if len(self.recipes.jobs) % 3 == 0:
+            await self._kv.queue("jobs").pause()
+            self.recipes = replace(self.recipes, is_paused=True)
 
     async def _take_job(self):
+        if self.recipes.is_paused:
+            await self._kv.queue("jobs").resume()
+            self.recipes = replace(self.recipes, is_paused=False)
         if self.recipes.jobs:
             async with self._kv.queue("jobs", ttl=RECIPE_TTL).take() as job:
                 taken = job.value

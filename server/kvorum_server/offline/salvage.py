@@ -26,6 +26,7 @@ from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configu
 from kvorum_server.offline.log_rebuild import usable_log
 from kvorum_server.offline.newest_log import newest_directory, recency
 from kvorum_server.offline.partial_state import PartialState, Row, touches
+from kvorum_server.offline.queue_repair import repair_queues
 from kvorum_server.offline.replay import rows_at
 from kvorum_server.offline.report import Findings
 from kvorum_server.offline.row_check import RowCheck
@@ -472,7 +473,9 @@ class Salvage:
         if is_in_log(latest.meta, newest):
             self._replay_rest(space, newest, copies)
         self._make_consistent(group, space, holes)
-        return stored_meta(self.engine, space) or latest.meta, False
+        meta = stored_meta(self.engine, space) or latest.meta
+        repair_queues(self.engine, space, meta.revision)
+        return meta, False
 
     def _rows_at(self, latest: _Copy, copies: list[_Copy]) -> list[_Rows]:
         """Return the rows of each copy that can reach the index of `latest`, the best first. If one

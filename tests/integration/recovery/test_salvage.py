@@ -717,3 +717,20 @@ async def test_salvage_keeps_or_names_every_key(single, seed):
         await kv.delete_range(prefix="key ")
         assert await kv.count(prefix="key ") == 0
         assert not any(comparison.differs for comparison in await kv.compare_states())
+
+
+async def test_salvage_that_loses_the_first_job_of_a_group_unblocks_the_next(tmp_path):
+    async with running_cluster(tmp_path, 1, options=OPTIONS) as cluster:
+        async with cluster.client() as kv:
+            await kv.queue("mail").put_many([value_of("job 1"), "second", "third"], group="ada")
+        await fill(cluster)
+        stop(cluster)
+        (node,) = cluster.nodes
+        flip(node.data, "job 1")
+        assert "payload/" in recover(node.data, may_lose_rows=True)
+        assert verify(node.data, lambda *_: None).is_clean
+        node.start()
+        await cluster.ready()
+        async with cluster.client() as kv:
+            jobs = [(job.value, job.state) async for job in kv.queue("mail").jobs()]
+    assert jobs == [(b"", "waiting"), (b"second", "waiting"), (b"third", "blocked")]
