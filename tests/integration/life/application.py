@@ -47,9 +47,10 @@ class Application:
         """Start with a new client, and check that the cluster has all acknowledged writes.
 
         If the cluster has returned to an earlier time, `between` has the progress before and after
-        that time. Below the highest feature `level`, the application does not fence its writes.
+        that time. Below the highest feature `level`, the application does not fence its writes,
+        and only adds jobs.
         """
-        self._may_fence = level == FEATURE_LEVEL
+        self._has_all_features = level == FEATURE_LEVEL
         client = AsyncClient(endpoints, tls=self._tls, timeout=WAIT_TIMEOUT_SECONDS)
         self._kv = await self._resources.enter_async_context(client)
         low, high = between or (self._progress, self._progress)
@@ -64,7 +65,9 @@ class Application:
         self._progress = found
         self._view = await self._resources.enter_async_context(self._kv.view(prefix="data/"))
         self._is_stopping = False
-        steps = (self._hold_lock, self._count, self._produce, self._work)
+        steps = [self._hold_lock, self._count, self._produce]
+        if self._has_all_features:
+            steps.append(self._work)
         self._tasks = [asyncio.create_task(self._repeat(step)) for step in steps]
 
     async def stop(self) -> None:
@@ -105,7 +108,11 @@ class Application:
             assert set(done.values()) <= {b"1"}, f"a job ran twice: {done}"
             return all(b"{jobs}/done/%d" % job in done for job in range(1, progress.jobs + 1))
 
-        await eventually(jobs_are_done, f"the first {progress.jobs} jobs are done")
+        if self._has_all_features:
+            await eventually(jobs_are_done, f"the first {progress.jobs} jobs are done")
+        else:
+            finished = await self._kv.count(prefix="{jobs}/done/")
+            assert finished + await self._kv.queue("jobs").size() >= progress.jobs, "a job is lost"
         await self._view.wait_for()
         assert int(self._view["data/reports"].value) >= progress.reports
         counts = {key for key in self._view if key.startswith(b"data/count/")}
@@ -132,7 +139,7 @@ class Application:
     async def _hold_lock(self) -> None:
         lock = self._kv.lock(LOCK, ttl=LONG_TTL)
         async with AsyncExitStack() as stack:
-            if self._may_fence:
+            if self._has_all_features:
                 await stack.enter_async_context(lock)
             else:
                 await lock.acquire()
@@ -158,7 +165,8 @@ class Application:
         job = str(self._progress.jobs + 1)
         async with self._kv.transaction() as transaction:
             transaction.put("{jobs}/last", job)
-            transaction.enqueue(self._kv.queue("jobs"), job)
+            group = "group" if self._has_all_features else None
+            transaction.enqueue(self._kv.queue("jobs"), job, group=group)
         self._progress.jobs += 1
         await asyncio.sleep(PAUSE_SECONDS)  # lets the worker catch up after an outage
 
@@ -169,5 +177,6 @@ class Application:
 
         queue = self._kv.queue("jobs", ttl=JOB_TTL)
         with suppress(TimeoutError, LockLost):
-            async with queue.take(timeout=1) as job:
-                await self._kv.run_transaction(process)
+            while not self._is_stopping:  # there is a backlog after the level has been raised
+                async with queue.take(timeout=1) as job:
+                    await self._kv.run_transaction(process)
