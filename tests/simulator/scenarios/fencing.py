@@ -7,6 +7,7 @@ from itertools import count
 
 from tests.kit import fenced_work
 from tests.simulator.checks.checkers import require
+from tests.simulator.scenarios.levels import can_take_jobs, enable_queues
 
 TTL = 1.0
 
@@ -43,6 +44,7 @@ class Fencing:
 
     async def check(self, kv):
         """Check that nothing was lost or doubled."""
+        await enable_queues(kv)
         anomalies = await fenced_work.anomalies(kv, self._updates, self._orders)
         require(not anomalies, "; ".join(anomalies))
 
@@ -54,6 +56,8 @@ class Pipeline(Fencing):
         """Process a job, or add one if the chosen queue is empty."""
         stage = self._generator.choice(fenced_work.STAGES)
         if await kv.queue(stage).size():
+            if not can_take_jobs(kv):
+                return
             protocol = self._generator.choice(("2pc", "3pc"))
             disturb = partial(self._disturb, kv, process)
             await fenced_work.work(kv, stage, protocol, disturb, **self._options)

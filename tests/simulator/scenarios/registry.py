@@ -22,6 +22,7 @@ from tests.simulator.scenarios.grpc_calls import GrpcCalls
 from tests.simulator.scenarios.listing import Listing
 from tests.simulator.scenarios.locking import Locking
 from tests.simulator.scenarios.meeting import Meeting
+from tests.simulator.scenarios.ordering import Ordering
 from tests.simulator.scenarios.publishing import Publishing
 from tests.simulator.scenarios.repeating import Repeating
 from tests.simulator.scenarios.retrying import Retrying
@@ -41,6 +42,7 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "election": Electing,
     "etcd": EtcdCalls,
     "fencing": Fencing,
+    "groups": Ordering,
     "grpc": GrpcCalls,
     "lists": Listing,
     "lock": Locking,
