@@ -23,6 +23,7 @@ from tests.simulator.mutants import (
     leases,
     membership,
     paxos,
+    queues,
     recipes,
     shell,
     space,
@@ -406,6 +407,12 @@ MUTANTS = (
     # Disk space
     Mutant(space.discard_needed_replica, "docs/operate/disk-space.md", profiles.scarce_space),
     Mutant(space.keep_stranded_replica, "docs/operate/disk-space.md", profiles.scarce_space),
+    # Queues
+    Mutant(queues.merge_put_into_started_job, "design: queues", profiles.working_cluster, "groups"),
+    Mutant(queues.claim_while_paused, "design: queues", profiles.working_cluster, "groups"),
+    Mutant(queues.forget_key_of_newer_job, "design: queues", profiles.working_cluster, "groups"),
+    Mutant(queues.unblock_failed_job, "design: queues", profiles.working_cluster, "groups"),
+    Mutant(queues.leave_grouped_job_unfenced, "design: queues", profiles.working_cluster, "groups"),
 )
 """All cluster mutants. References such as ``etcd#741`` are issues of other systems."""
 

@@ -7,11 +7,13 @@ queue's partition, so they show the order of puts, claims and pauses.
 
 import asyncio
 from collections import Counter, defaultdict
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import count
 
 from kvorum import DeadlineExceeded, KvorumError
 from kvorum._io.logger import LOGGER
+from kvorum_proto.wire.queue_keys import DIGITS
 from tests.simulator.checks.checkers import require
 from tests.simulator.scenarios.levels import can_take_jobs, enable_queues
 from tests.simulator.scenarios.shared_resource import Visitor
@@ -51,8 +53,10 @@ class Ordering:
         self._claims = []
         """The token, the job's id and the group of each delivery."""
         self._appended = []
-        self._key_puts, self._key_runs = Counter(), Counter()
-        """For each key, the step at which the last acknowledged put and the last run started."""
+        self._key_puts, self._last_runs = Counter(), Counter()
+        """The step at which the last acknowledged put with a key, and the last run, have started.
+        Both are indexed by a job's id, or by its key if a transaction has added it.
+        """
         self._pauses = []
         """Ranges of revisions in which the queue was paused."""
         self._resumes_started = self._resumes_returned = 0
@@ -73,9 +77,11 @@ class Ordering:
             return
         choice = self._generator.random()
         if choice < 0.08:
-            await self._pause(queue, kv, process)
+            async with self._paused(queue, kv, process, self._generator.choice(KEYS)):
+                await asyncio.sleep(self._generator.expovariate(1 / 0.1))
         elif choice < 0.16:
             await self._repair(queue)
+            await _check_states(kv, queue, process)
         elif choice < 0.22:
             await self._add_to_halted_group(kv, queue)
         elif choice < 0.32:
@@ -122,22 +128,29 @@ class Ordering:
         value = self._new_value(group, key)
         if self._generator.random() < 0.3:
             await self._enqueue(kv, queue, [value], group=group, key=key)
+            self._key_puts[key] = max(self._key_puts[key], step)
         else:
-            await queue.put(value, group=group, key=key)
-        self._key_puts[key] = max(self._key_puts[key], step)
+            await self._put_with_key(queue, value)
+
+    async def _put_with_key(self, queue, value):
+        (group, key), step = self._options[value], next(self._steps)
+        job = await queue.put(value, group=group, key=key)
+        self._key_puts[job] = max(self._key_puts[job], step)
+        return job
 
     # --- Operators ---
 
-    async def _pause(self, queue, kv, process):
-        """Pause the queue. No job starts then, so two puts with one key must get the same job."""
+    @asynccontextmanager
+    async def _paused(self, queue, kv, process, key):
+        """Pause the queue. No job starts then, so two puts with `key` must get the same job."""
         resumes = self._resumes_returned
         await queue.pause()
         before = await kv.get(queue._keys.paused)
         # A resume that has not returned may take effect at any time.
         process.require(before or self._resumes_started > resumes, "the pause had no effect")
-        key = self._generator.choice(KEYS)
-        ids = {await queue.put(self._new_value(None, key), key=key) for _ in range(2)}
-        await asyncio.sleep(self._generator.expovariate(1 / 0.1))
+        ids = {await self._put_with_key(queue, self._new_value(None, key))}
+        yield
+        ids.add(await self._put_with_key(queue, self._new_value(None, key)))
         end = await queue.put(self._new_value(None))
         after = await kv.get(queue._keys.paused)
         if before and after and before.create_revision == after.create_revision:
@@ -151,9 +164,9 @@ class Ordering:
         self._resumes_returned += 1
 
     async def _repair(self, queue):
-        """Retry or remove a job in any state, unless it has a key or is in the halted group."""
+        """Retry or remove a job in any state, but keep the poison and the jobs with a key."""
         jobs = [job async for job in queue.jobs(limit=20)]
-        jobs = [job for job in jobs if self._options[job.value][0] != HALTED]
+        jobs = [job for job in jobs if job.value != POISON]
         if not jobs:
             return
         job = self._generator.choice([job for job in jobs if job.state == "failed"] or jobs)
@@ -171,7 +184,11 @@ class Ordering:
             await self._resume(queue)
         if generator.random() < 0.5:
             try:
-                async with queue.take(timeout=generator.choice((0, 0.1, 1))) as job:
+                timeout = generator.choice((0, 0.1, 1))
+                async with AsyncExitStack() as pause, queue.take(timeout=timeout) as job:
+                    self._observe(job, process.require)
+                    if job.key and generator.random() < 0.5:  # the job ends between the two puts
+                        await pause.enter_async_context(self._paused(queue, kv, process, job.key))
                     await self._handle(kv, process, job)
             except DeadlineExceeded as error:
                 if "no job arrived" not in str(error):
@@ -186,6 +203,7 @@ class Ordering:
 
         def start(job):
             process.require(not stop.is_set(), f"job {job.id} started after the stop")
+            self._observe(job, process.require)
             return handle(job)
 
         timer = asyncio.get_running_loop().call_later(generator.expovariate(1 / 0.3), stop.set)
@@ -195,7 +213,6 @@ class Ordering:
             timer.cancel()
 
     async def _handle(self, kv, process, job):
-        self._observe(job, process.require)
         visitor = Visitor(process, f"do job {job.id}", job.token, job.lost.is_set)
         inside = self._inside[job.group or job.id]
         others = [
@@ -209,12 +226,17 @@ class Ordering:
         )
         token = job.token
         inside[token] = job.value, visitor
+        leave = partial(inside.pop, token, None)
         try:
-            await self._perform(kv, job, partial(self._disturb, process), lambda: inside.pop(token))
+            await self._perform(kv, job, partial(self._disturb, kv, process, job, leave), leave)
         finally:
-            inside.pop(token, None)
+            leave()
 
-    async def _disturb(self, process):
+    async def _disturb(self, kv, process, job, leave):
+        if not process.faults_stopped and self._generator.random() < 0.15:
+            leave()  # the consumer does not notice this loss, and writes after its successor
+            await kv.revoke_lease(job._taken.contender.kept_lease.lease)
+            await asyncio.sleep(self._generator.expovariate(1 / 0.3))
         if self._generator.random() < 0.2:
             self._run.maybe_inject_fault(process)
         await asyncio.sleep(self._generator.expovariate(1 / 0.02))
@@ -230,7 +252,7 @@ class Ordering:
         skipped = self._ahead.get(value, set()) - self._completed - self._maybe_removed
         require(not skipped, f"job {value} started before the jobs {sorted(skipped)}")
         self._claims.append((job.token, job.id, job.group))
-        self._key_runs[job.key] = next(self._steps)
+        self._last_runs[job.id] = self._last_runs[job.key] = next(self._steps)
 
     async def _perform(self, kv, job, disturb, leave):
         """Run a job. Call `leave` before a transaction finishes it, which frees its group."""
@@ -307,8 +329,8 @@ class Ordering:
             last[group] = job
             is_paused = any(token in pause for pause in self._pauses)
             require(not is_paused, f"job {job} was claimed during a pause")
-        for key, step in self._key_puts.items():
-            require(self._key_runs[key] > step, f"no run followed a put with the key {key}")
+        for job, step in self._key_puts.items():
+            require(self._last_runs[job] > step, f"no run followed a put of the job {job}")
         added = {value for values in self._added.values() for value in values}
         missing = added - self._completed - self._maybe_removed
         require(not missing, f"the jobs {sorted(missing)} were added but never completed")
@@ -325,3 +347,14 @@ class Ordering:
         require(not lost, f"the acknowledged writes {lost} were overwritten")
         twice = [item.key async for item in kv.scan(prefix="finished/") if item.value != b"1"]
         require(not twice, f"{twice} were finished more than once")
+
+
+async def _check_states(kv, queue, process):
+    """Check that at one revision, each job has exactly one state key."""
+    keys = [item.key async for item in kv.scan(prefix=queue._keys.prefix)]
+
+    def jobs(*prefixes):
+        return sorted(key[-DIGITS:] for key in keys if key.startswith(prefixes))
+
+    states = jobs(queue._keys.job, queue._keys.delayed, queue._keys.failed)
+    process.require(states == jobs(queue._keys.payload), f"a job has no single state: {keys}")
