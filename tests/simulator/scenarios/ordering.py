@@ -63,9 +63,7 @@ class Ordering:
         self._has_poison = False
 
     def _queue(self, kv):
-        return kv.queue(
-            NAME, ttl=TTL, retry_delay=self._retry_delay, deliveries_max=DELIVERIES_MAX
-        )
+        return kv.queue(NAME, ttl=TTL, retry_delay=self._retry_delay, deliveries_max=DELIVERIES_MAX)
 
     async def act(self, kv, process):
         """Add, process or repair jobs, or pause the queue."""

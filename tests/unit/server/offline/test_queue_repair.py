@@ -25,9 +25,16 @@ MEMBERS = members_of(b"", b"g")
 GROUPED = JobOptions(group=b"g").SerializeToString()
 KEYED = JobOptions(group=b"g", key=b"k").SerializeToString()
 QUEUE = {
-    PAYLOAD + FIRST: b"", OPTIONS + FIRST: GROUPED, MEMBERS + FIRST: b"",
-    PAYLOAD + SECOND: b"", OPTIONS + SECOND: KEYED, MEMBERS + SECOND: b"",
-    DELAYED + SECOND: NEVER, KEY + b"k": SECOND, PAYLOAD + PLAIN: b"", LINE + PLAIN: b"",
+    PAYLOAD + FIRST: b"",
+    OPTIONS + FIRST: GROUPED,
+    MEMBERS + FIRST: b"",
+    PAYLOAD + SECOND: b"",
+    OPTIONS + SECOND: KEYED,
+    MEMBERS + SECOND: b"",
+    DELAYED + SECOND: NEVER,
+    KEY + b"k": SECOND,
+    PAYLOAD + PLAIN: b"",
+    LINE + PLAIN: b"",
 }
 STATES = {
     "waiting": {LINE + FIRST: b""},
