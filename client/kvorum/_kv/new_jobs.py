@@ -1,7 +1,7 @@
 """The options of new jobs, and the interface through which a transaction adds one."""
 
 import asyncio
-from typing import NamedTuple, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from kvorum._errors import InvalidRequest, LimitExceeded
 from kvorum._io.caller import Caller
@@ -18,13 +18,6 @@ class AnyQueue(Protocol):
     """The part of `_recipes.queues.queue.Queue` that a transaction uses."""
 
     def _prefix_for(self, caller: Caller) -> bytes: ...
-
-
-class NewJob(NamedTuple):
-    queue: bytes
-    """The key prefix."""
-    value: bytes
-    options: JobOptions
 
 
 def job_options(delay: Duration, group: Bytes | None, key: Bytes | None) -> JobOptions:

@@ -9,7 +9,8 @@ from kvorum._core.routing import RoutingTable
 from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
 from kvorum._io.loop_thread import close_as_error
-from kvorum._kv.new_jobs import NewJob, node_adds_jobs, plain_puts
+from kvorum._kv.new_jobs import node_adds_jobs, plain_puts
+from kvorum._transactions.parts import NewJob
 from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId
 from kvorum_proto.wire.queue_keys import PAYLOAD
 

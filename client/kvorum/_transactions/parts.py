@@ -10,12 +10,11 @@ Writes are buffered until the commit, and later reads of the same transaction se
 
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import NotAnInteger, OutOfBounds
 from kvorum._interrupts import ResumableMap
-from kvorum._kv.new_jobs import NewJob
 from kvorum._operations import (
     DECIMAL,
     INT64_MAX,
@@ -32,8 +31,15 @@ from kvorum._operations import (
 )
 from kvorum._types import Duration, Item
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.command_pb2 import TransactionPart
+from kvorum_proto.command_pb2 import JobOptions, TransactionPart
 from kvorum_proto.wire.bounds import out_of_bounds
+
+
+class NewJob(NamedTuple):
+    queue: bytes
+    """The key prefix."""
+    value: bytes
+    options: JobOptions
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,8 @@ from kvorum import (
 from kvorum._core.results import DECIDED, PREPARED
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.jobs import Completion
-from kvorum._kv.new_jobs import NewJob
 from kvorum._transactions.appends import appends_of
+from kvorum._transactions.parts import NewJob
 from kvorum_proto.command_pb2 import CommandBatch, Decide, JobOptions, Prepare
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import consume, now
