@@ -5,8 +5,10 @@ name, and a listing omits the others. Any replica may respond, however stale (``
 """
 
 import asyncio
+from dataclasses import asdict
+from typing import get_args
 
-from kvorum import AsyncClient, Item, JobInfo
+from kvorum import AsyncClient, Item, JobInfo, QueueInfo
 from kvorum_server.auth.subjects import subject_of
 from kvorum_server.gateway.key_browser import READ_SECONDS, encode, preview
 from kvorum_server.gateway.overview import Json
@@ -30,6 +32,8 @@ KINDS = {
 NAMES_MAX = 20
 ENTRIES_MAX = 10
 """The maximum number of clients or jobs that are listed for one recipe."""
+PAGE_JOBS = 50
+JOB_STATES: tuple[JobState, ...] = get_args(JobState)
 
 
 async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes) -> Json:
@@ -58,11 +62,7 @@ async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes
     page = found[:NAMES_MAX]
     recipes = await asyncio.gather(*(_describe(client, kind, prefix) for kind, prefix in page))
     return {
-        "recipes": [
-            recipe
-            for recipe in recipes
-            if recipe["count"] or recipe.get("consumers") or recipe.get("failed")
-        ],
+        "recipes": [recipe for recipe in recipes if recipe["count"] or recipe.get("paused")],
         "next_base64": encode(page[-1][1]) if len(found) > NAMES_MAX else None,
     }
 
@@ -93,28 +93,45 @@ async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list
     ][:ENTRIES_MAX]
 
 
+async def list_jobs(client: AsyncClient, name: bytes, state: JobState | None, after: int) -> Json:
+    """Return the counts of the queue `name`, and a page of its jobs with ids above `after`."""
+    keys = Keys(recipe_prefix("queue", name))
+    inspection = Inspection(client._recipes, keys, READ_SECONDS, max_staleness=0)
+    summary = await inspection.summary(name)
+    entries = await _entries(inspection, state, PAGE_JOBS + 1, after)  # one reveals a next page
+    return {
+        "kind": "queue",
+        "name_base64": encode(name),
+        **_queue_state(summary, entries[:PAGE_JOBS]),
+        "next": entries[PAGE_JOBS - 1]["token"] if len(entries) > PAGE_JOBS else None,
+    }
+
+
 async def _queue(client: AsyncClient, name: bytes, keys: Keys) -> Json:
     """Return a queue's counts, and its oldest jobs in each state."""
     inspection = Inspection(client._recipes, keys, READ_SECONDS, max_staleness=0)
     summary = await inspection.summary(name)
-    counts = summary.counts
-    states: tuple[JobState, ...] = ("running", "waiting", "delayed", "failed")
-    present = [state for state in states if getattr(counts, state)]
+    counts = {state: count for state in JOB_STATES if (count := getattr(summary.counts, state))}
     entries: list[Json] = []
-    for state in present:
-        async for page in inspection.pages(state, ENTRIES_MAX // len(present)):
-            entries += map(_entry, page)
+    for state, count in counts.items():
+        entries += await _entries(inspection, state, min(count, ENTRIES_MAX // len(counts)))
+    return _queue_state(summary, entries)
+
+
+def _queue_state(summary: QueueInfo, entries: list[Json]) -> Json:
     return {
-        "count": counts.waiting + counts.running + counts.delayed,
-        "waiting": counts.waiting,
-        "running": counts.running,
-        "delayed": counts.delayed,
-        "failed": counts.failed,
-        "consumers": counts.consumers,
+        **asdict(summary.counts),
+        "count": sum(getattr(summary.counts, state) for state in JOB_STATES),
         "age": summary.age,
         "is_older": summary.is_older,
         "entries": entries,
     }
+
+
+async def _entries(
+    inspection: Inspection, state: JobState | None, limit: int, after: int = 0
+) -> list[Json]:
+    return [_entry(job) async for page in inspection.pages(state, limit, after) for job in page]
 
 
 def _entry(job: JobInfo) -> Json:
@@ -129,6 +146,8 @@ def _entry(job: JobInfo) -> Json:
         "failed_at": job.failed_at,
         "age": job.age,
         "is_older": job.is_older,
+        "group_base64": encode(job.group or b""),
+        "key_base64": encode(job.key or b""),
         **preview(job.value),
     }
 

@@ -32,7 +32,7 @@ from kvorum_server.gateway.history_browser import (
     undo_change,
 )
 from kvorum_server.gateway.overview import Json, cluster_overview
-from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
+from kvorum_server.gateway.recipe_browser import JOB_STATES, KINDS, list_jobs, list_recipes
 from kvorum_server.gateway.statuses import error_status
 from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
 from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
@@ -297,8 +297,19 @@ async def _recipes(request: web.Request, client: AsyncClient) -> Json:
     if view not in KINDS:
         raise_http_error(400, f"the parameter view is {view!r}; use one of {', '.join(KINDS)}")
     name = _bytes(request, "name_base64")
-    after = _bytes(request, "after_base64")
-    return await list_recipes(client, view, name, after)
+    if view == "queues" and name:
+        return await _jobs(request, client, name)
+    return await list_recipes(client, view, name, _bytes(request, "after_base64"))
+
+
+async def _jobs(request: web.Request, client: AsyncClient, name: bytes) -> Json:
+    text = request.query.get("state", "")
+    state = next((state for state in JOB_STATES if state == text), None)
+    if text and state is None:
+        raise_http_error(
+            400, f"the parameter state is {text!r}; use one of {', '.join(JOB_STATES)}"
+        )
+    return await list_jobs(client, name, state, _integer(request, "after", 0, default="0"))
 
 
 async def _leases(request: web.Request, client: AsyncClient) -> Json:

@@ -354,6 +354,43 @@ async def test_dashboard_shows_recipes_leases_and_charts(tmp_path: Path) -> None
         await expect(page.locator("#ring")).to_have_count(0)
 
 
+async def test_queue_view_pages_through_all_jobs_and_filters_by_state(tmp_path: Path) -> None:
+    async with dashboard(tmp_path) as (page, kv):
+        queue = kv.queue(MARKUP, deliveries_max=1)
+        ids = [await queue.put("first", group=f"<b>{n}", key=b"<i>\xff%d" % n) for n in range(7)]
+        for number in range(7):
+            with pytest.raises(KeyError):
+                async with queue.take():
+                    raise KeyError(f"<u>{number}")
+        ids += await queue.put_many(["second"] * 60, group="<b>0")
+        ids += await queue.put_many(["plain"] * 33)
+        await queue.pause()
+        await kv.queue("empty").pause()
+        results, rows = page.locator("#results"), page.locator(".jobs td:first-child")
+        await page.set_viewport_size(PHONE)  # type: ignore[arg-type]
+        await page.goto("#/queues")
+        await expect(results.locator(".paused")).to_have_count(2)
+        await expect(results).to_contain_text("paused · 7 halted groups")
+        await expect(results).to_contain_text("100 jobs: 33 waiting, 60 blocked, 7 failed")
+        await page.get_by_role("link", name="and 91 more").click()
+        await expect(rows).to_have_text([str(job) for job in sorted(ids)[:50]])
+        await page.get_by_role("link", name="Next page").click()
+        await expect(rows).to_have_text([str(job) for job in sorted(ids)[50:]])
+        await expect(page.get_by_role("link", name="Next page")).to_have_count(0)
+        await page.get_by_role("link", name="7 failed").click()
+        await expect(rows).to_have_count(7)
+        await expect(results.locator("tr").last.locator("td + td")).to_contain_text(
+            ["halts its group", "1", "<b>6", "<i>\\xff6", "first", "KeyError: '<u>6'"]
+        )
+        assert not await overflows(page)
+        await page.get_by_role("link", name="60 blocked").click()
+        await page.get_by_role("link", name="Next page").click()
+        await expect(rows).to_have_text([str(job) for job in ids[57:67]])
+        for query, error in (("state=lost", "state is 'lost'"), ("after=-1", "after is '-1'")):
+            await page.goto(f"#/queues?name=empty&{query}")
+            await expect(page.locator("#status")).to_contain_text(error)
+
+
 async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> None:
     async with dashboard(tmp_path, *EDITING) as (page, kv):
         undo, dialog = page.get_by_role("button", name="Undo"), page.get_by_role("dialog")

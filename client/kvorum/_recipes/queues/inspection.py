@@ -194,13 +194,17 @@ class Inspection:
 
         return await caller.finish_each(start, queries)
 
-    async def pages(self, state: JobState | None, limit: int) -> AsyncIterator[Iterable[JobInfo]]:
-        """Yield up to `limit` jobs in `state`, ordered by id. A `limit` of 0 yields all."""
+    async def pages(
+        self, state: JobState | None, limit: int, after: int = 0
+    ) -> AsyncIterator[Iterable[JobInfo]]:
+        """Yield up to `limit` jobs in `state` with ids above `after`, ordered by id. A `limit` of 0
+        yields all.
+        """
         listed = 0
         page_size = LISTED_PAGE_JOBS
         if limit and state in (None, "running", "failed"):  # `_ids` filters the other pages
             page_size = min(limit, page_size)
-        async for jobs in self._ids(state, page_size):
+        async for jobs in self._ids(state, page_size, after=after):
             page = [job for job in await self.describe(jobs) if state in (None, job.state)]
             if limit and listed + len(page) >= limit:
                 yield page[: limit - listed]
@@ -209,7 +213,12 @@ class Inspection:
             yield page
 
     async def _ids(
-        self, state: JobState | None, page_size: int, *, follows_changes: bool = True
+        self,
+        state: JobState | None,
+        page_size: int,
+        *,
+        after: int = 0,
+        follows_changes: bool = True,
     ) -> AsyncIterator[list[bytes]]:
         """Yield pages of ids that include the jobs in `state`, but no job that is added later.
 
@@ -227,7 +236,7 @@ class Inspection:
         }[state]
         keys_only = state not in ("delayed", "blocked")  # these share their state key
         limit = page_size if keys_only else FILTERED_PAGE_JOBS
-        start, end = b"", b"f" * DIGITS
+        start, end = digits_of(after + 1), b"f" * DIGITS
         while start < end:
             pages = await self._read(
                 Range(key=prefix + start, range_end=prefix + end, limit=limit, keys_only=keys_only)
