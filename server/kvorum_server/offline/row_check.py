@@ -66,7 +66,6 @@ from kvorum_server.kv.rows import (
 )
 from kvorum_server.kv.sessions.lease_state import LeaseState, lease_in
 from kvorum_server.kv.sessions.request_ids import DIGEST_BYTES
-from kvorum_server.kv.sessions.session import POSITION_BITS
 from kvorum_server.kv.versions.large_values import (
     SUMMARY_BYTES,
     is_reference,
@@ -513,12 +512,6 @@ class RowCheck:
             raise InvalidRow(
                 "the database is corrupt: the stored client session has an invalid length of "
                 f"{len(row)} bytes (session {identity}, with {count} cached results)"
-            )
-        # The high bits of a session id are the index of the entry that opened the session.
-        if identity >> POSITION_BITS > index:
-            raise InvalidRow(
-                f"the database is corrupt: client session {identity} is recorded as last used at "
-                f"log entry {index}, before it was opened at entry {identity >> POSITION_BITS}"
             )
         if index > meta.index or stamp > meta.stamp:
             raise InvalidRow(

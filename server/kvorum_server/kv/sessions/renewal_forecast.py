@@ -7,8 +7,8 @@ therefore responds early if no preceding entry can change the result.
 from collections.abc import Sequence
 
 from kvorum_proto.command_pb2 import Operation, Result, Submission
-from kvorum_server.kv.sessions.lease import ID_OFFSET_BITS, LeaseTable
-from kvorum_server.kv.sessions.session import POSITION_BITS
+from kvorum_server.kv.sessions.generated_ids import ID_OFFSET_BITS, first_lease_id
+from kvorum_server.kv.sessions.lease import LeaseTable
 
 UNKNOWN = -1
 GENERATED_IDS_MAX = 1 << 32
@@ -28,14 +28,16 @@ class RenewalForecast:
         """The leases that an added entry may revoke or expire."""
         self._may_start: set[int] = set()
         """The ids of the leases that an added entry may grant. 0 stands for any generated id."""
-        self._first_generated = (applied_index + 1) << POSITION_BITS
-        """The first lease id that the unapplied entries can generate, without the partition's
-        offset.
+        self._first_index = applied_index + 1
+        self._first_generated: set[int] = set()
+        """The first lease id that the unapplied entries can generate with each of their seeds,
+        without the partition's offset.
         """
 
-    def add_entry(self, stamp: int, commands: Sequence[Submission]) -> list[bytes]:
+    def add_entry(self, stamp: int, seed: int, commands: Sequence[Submission]) -> list[bytes]:
         """Return the encoded result of each command, or b"" if it is not certain."""
         self.entries += 1
+        self._first_generated.add(first_lease_id(self._first_index, 0, seed))
         return [self._predict(stamp, command) for command in commands]
 
     def _predict(self, stamp: int, command: Submission) -> bytes:
@@ -72,8 +74,10 @@ class RenewalForecast:
         if identity in self._may_start:
             return True
         # Generated ids follow the log index. The modulo removes the partition's offset.
-        distance = (identity - self._first_generated) % (1 << ID_OFFSET_BITS)
-        return 0 in self._may_start and distance < GENERATED_IDS_MAX
+        return 0 in self._may_start and any(
+            (identity - first) % (1 << ID_OFFSET_BITS) < GENERATED_IDS_MAX
+            for first in self._first_generated
+        )
 
     def _renew(self, identity: int, stamp: int, user: int) -> int:
         """Return the TTL that the renewal will report, or UNKNOWN."""

@@ -16,13 +16,18 @@ from typing import Final
 from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, StoredLimits, Submission
 from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
-from kvorum_server.kv.rejection import Rejection, encoded_error
+from kvorum_server.kv.rejection import ERROR_TAG, Rejection, encoded_error, text_bytes
 from kvorum_server.kv.rows import REQUEST_BYTES, REQUEST_PERIOD, encoded_owner
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 ID_BYTES_MAX: Final = 64
 DIGEST_BYTES: Final = 16
+
+UNCOUNTED_TEXT: Final = b"\xf8\x7f\x01"
+"""Precedes a stored error whose text is not in the total size, so that its expiry subtracts what
+was added. It is an unused field of ``Result``.
+"""
 
 COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 """The commands that may have a request id."""
@@ -86,6 +91,10 @@ def _id_prefix(request: RequestId) -> bytes:
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
+def _result_in(row: bytes) -> bytes:
+    return row[DIGEST_BYTES:].removeprefix(UNCOUNTED_TEXT)
+
+
 class RequestIds:
     """The results of recent requests, by request id.
 
@@ -98,6 +107,7 @@ class RequestIds:
         "_base_stamp",
         "_bytes",
         "_bytes_max",
+        "_counts_text",
         "_end",
         "_first",
         "_overlay",
@@ -113,6 +123,7 @@ class RequestIds:
         self._end = table_end(space, Table.REQUEST)
         self._retention_ms = config.request_id_retention_ms
         self._bytes_max = config.request_ids_bytes_max
+        self._counts_text = False
         self._first = self._row_key(0, b"")
         """All rows before this key are deleted, so the next search for expired ids starts here."""
         self._period = self._base_period = self._base_stamp = 0
@@ -136,8 +147,9 @@ class RequestIds:
         self._base_period = stored.request_period
         self._base_stamp = stored.request_period_start
 
-    def begin_entry(self, stamp: int) -> None:
+    def begin_entry(self, stamp: int, counts_text: bool) -> None:
         """Start an entry, and delete a limited number of expired ids."""
+        self._counts_text = counts_text
         self._period = self._base_period + (stamp - self._base_stamp) // self._retention_ms
         before = self._row_key(max(0, self._period - 1), b"")  # the previous period is kept too
         if not self._bytes or self._first >= before:
@@ -164,7 +176,7 @@ class RequestIds:
             for period in (self._period, self._period - 1):
                 row = self._overlay.get(self._row_key(period, name)) if period >= 0 else None
                 if row is not None:
-                    return row[DIGEST_BYTES:] if row.startswith(request.digest) else REUSED
+                    return _result_in(row) if row.startswith(request.digest) else REUSED
         # Auth may have been disabled since the first attempt. The result is then stored under a
         # user id that the retry no longer carries.
         if not user and (result := self._result_of_any_user(request)) is not None:
@@ -178,13 +190,15 @@ class RequestIds:
             start, end = self._row_key(period, id_prefix), self._row_key(period, after)
             for _, row in self._overlay.scan(start, end):
                 if row.startswith(request.digest):
-                    return row[DIGEST_BYTES:]
+                    return _result_in(row)
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
         if Result.FromString(result).error.code in (ErrorCode.LOCKED, ErrorCode.FENCE_LOST):
             return
         key = self._row_key(self._period, _name(request, user))
+        if not self._counts_text and result.startswith(ERROR_TAG):
+            result = UNCOUNTED_TEXT + result
         row = request.digest + result
         self._overlay.put(key, row)
         self._bytes += self._size(key, row)
@@ -198,7 +212,10 @@ class RequestIds:
         return self._prefix + REQUEST_PERIOD.pack(period) + name
 
     def _size(self, key: bytes, row: bytes) -> int:
-        return len(key) - len(self._prefix) + len(row)
+        size = len(key) - len(self._prefix) + len(row)
+        if row.startswith(UNCOUNTED_TEXT, DIGEST_BYTES):
+            size -= text_bytes(_result_in(row))
+        return size
 
     def check_invariants(self) -> None:
         rows = self._overlay.scan(self._row_key(0, b""), self._end)

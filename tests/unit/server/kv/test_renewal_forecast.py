@@ -6,8 +6,8 @@ import random
 import pytest
 
 from kvorum_proto.command_pb2 import Result, Submission
+from kvorum_server.kv.sessions.generated_ids import first_lease_id
 from kvorum_server.kv.sessions.renewal_forecast import RenewalForecast
-from kvorum_server.kv.sessions.session import POSITION_BITS
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put
 
@@ -40,11 +40,14 @@ def test_predicted_result_equals_applied_result(seed):
                 harness.do(Submission(principal=user, lease_grant=grant))
             harness.do(Submission(put={"key": b"private", "ttl_ms": 2000}))
         forecast: RenewalForecast = waiting.machine.forecast()
-        leases = [*waiting.machine._leases._leases, 9, 5 << POSITION_BITS, 6 << POSITION_BITS]
+        applying.seed = generator.choice((0, generator.getrandbits(52)))
+        generated = [first_lease_id(index, 0, applying.seed) for index in (5, 6)]
+        leases = [*waiting.machine._leases._leases, 9, *generated]
         for stamp in range(500, 8000, 500):
             commands = [random_command(generator, leases) for _ in range(3)]
             results = applying.apply(*commands, stamp=stamp)
-            for early, result in zip(forecast.add_entry(stamp, commands), results, strict=True):
+            forecasts = forecast.add_entry(stamp, applying.seed, commands)
+            for early, result in zip(forecasts, results, strict=True):
                 assert not early or Result.FromString(early) == result
                 predicted += bool(early)
     assert predicted > 100

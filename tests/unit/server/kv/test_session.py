@@ -13,7 +13,8 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.sessions.session import EXPIRY_ROWS, POSITION_BITS
+from kvorum_server.kv.sessions.generated_ids import POSITION_BITS
+from kvorum_server.kv.sessions.session import EXPIRY_ROWS
 from kvorum_server.storage.rows import Table
 from tests.unit.server.kv.kv_harness import Harness
 

@@ -132,12 +132,6 @@ def future_session(engine: RocksEngine, space: int) -> Rows:
     return {key[:5] + SESSION_KEY.pack(identity, 1 << 40): row}
 
 
-def session_used_before_it_was_opened(engine: RocksEngine, space: int) -> Rows:
-    key, row = first_row(engine, space, Table.SESSION)
-    identity, _ = SESSION_KEY.unpack(key[5:])
-    return {key[:5] + SESSION_KEY.pack(identity, 0): row}
-
-
 def long_session(engine: RocksEngine, space: int) -> Rows:
     key, row = first_row(engine, space, Table.SESSION)
     return {key: row + b"?"}
@@ -255,7 +249,6 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (lost_history, "but that version of the key is missing from storage"),
     (unknown_history, "unknown type code 9"),
     (future_session, "but the replica has applied only up to entry"),
-    (session_used_before_it_was_opened, "log entry 0, before it was opened at entry"),
     (long_session, "the stored client session has an invalid length"),
     (lost_lease, "to lease 5 is malformed, or the lease itself is missing"),
     (ttl_without_deadline, "lease 9 is missing from the index ttl_deadline"),
