@@ -5,10 +5,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum_proto.command_pb2 import (
+    DISK_FULL,
     INVALID_REQUEST,
     LEASE_EXISTS,
     LIMIT_EXCEEDED,
     LOCKED,
+    UNAVAILABLE,
+    CommandBatch,
     JobOptions,
     Query,
     Range,
@@ -19,6 +22,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.wire import queue_keys as keys
 from kvorum_proto.wire.queue_keys import FAILED, HALTED, HELD, LINE, PAUSED, PAYLOAD, digits_of
 from kvorum_server.config import Config
+from kvorum_server.replica.admission.checks import admit
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.test_prefetch import CountingEngine
@@ -237,6 +241,26 @@ def test_backup_locks_the_commands_and_the_query(harness):
 )
 def test_invalid_command_is_not_admitted(harness, command, code):
     assert harness.machine.admit(command).code == code
+
+
+@pytest.mark.parametrize(
+    ("disk_full_reason", "conditions", "codes"),
+    [
+        (None, {"level": 8}, [UNAVAILABLE] * 3),
+        ("quota", {"is_quota_only": True}, [DISK_FULL, 0, DISK_FULL]),
+        ("full", {}, [DISK_FULL] * 3),
+    ],
+)
+def test_admission_depends_on_level_and_space(harness, disk_full_reason, conditions, codes):
+    in_transaction = decide(TransactionPart(writes=[job_put(b"a", group=b"g")]))
+    found = []
+    for command in (add(b"a"), claim(1), in_transaction):
+        batch = CommandBatch(submissions=[command]).SerializeToString()
+        admitted = admit(
+            batch, (1,), harness.machine, disk_full_reason, config=Config(), **conditions
+        )
+        found.append(Result.FromString(b"".join(admitted.rejections)).error.code)
+    assert found == codes
 
 
 def test_prefetch_reads_the_payloads_of_many_claims():
