@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from kvorum import TLS, AsyncClient, KvorumError, PermissionDenied, WrongCluster
+from kvorum import TLS, AsyncClient, KvorumError, PermissionDenied, Queue, WrongCluster
 from kvorum._cluster.status import endpoint_of, node_status
 from kvorum._io.channel import open_relay, request
 from kvorum._io.relays import FAILOVER_SECONDS, Relays
@@ -330,3 +330,28 @@ async def test_running_client_reports_a_recreated_cluster(tmp_path: Path) -> Non
                 await kv.get("key")
             with pytest.raises(WrongCluster, match=advice):
                 await anext(watch)
+
+
+async def test_consumer_in_a_namespace_waits_through_a_relay(guarded: GuardedCluster) -> None:
+    options: dict[str, Any] = {"tls": certificate(guarded, "team"), "namespace": "team"}
+    with Balancer(guarded.nodes[:1]) as tunnel, hidden(next(iter(FAULTS))):
+        async with connect(tunnel.address, **options) as kv:
+            queues = [kv.queue(f"jobs {number}") for number in range(8)]
+
+            async def consume(queue: Queue) -> bytes:
+                async with queue.take() as job:
+                    return job.value
+
+            async def have_consumers(count: int) -> bool:
+                return {(await queue.counts()).consumers for queue in queues} == {count}
+
+            kept = asyncio.gather(*map(consume, queues))
+            cancelled = [asyncio.create_task(consume(queue)) for queue in queues]
+            await eventually(partial(have_consumers, 2), "all consumers wait")
+            for task in cancelled:
+                task.cancel()
+            await eventually(partial(have_consumers, 1), "the cancelled waits have ended")
+            for queue in queues:
+                await queue.put("job")
+            assert await kept == [b"job"] * len(queues)
+            assert kv._caller.dispatcher.directory.is_relaying

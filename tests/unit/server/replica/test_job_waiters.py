@@ -8,7 +8,7 @@ from kvorum_proto.wire.queue_keys import LINE, STEM
 from kvorum_server.events import Abandoned, Disconnected, Queried, Stopping
 from kvorum_server.multigroup.tick_skipper import is_idle
 from kvorum_server.replica.job_waiters import CONNECTION_WAITERS_MAX, OFFER_MS
-from kvorum_server.storage.overlay import Overlay
+from tests.simulator.world.engine import SimulatedEngine
 from tests.unit.server.kv.test_queues import PAUSE, QUEUE, RESUME, add, claim, key
 from tests.unit.server.multigroup.manager_setup import CLIENT, CONFIG, GROUP, alone, put, trio
 
@@ -105,13 +105,13 @@ def test_idle_waiters_are_reported_and_cause_no_reads_or_ticks(monkeypatch):
     node = alone()
     (reply,) = node.turn(Queried(CLIENT, GROUP, (101, 102), (waiting(), waiting()))).replies
     assert (reply.ids, reply.waiting) == ([], [101, 102])
-    starts, scan = [], Overlay.scan
+    starts, scan = [], SimulatedEngine.scan
 
-    def recorded_scan(overlay, start, end, **options):
+    def recorded_scan(engine, start, end, **options):
         starts.append(start)
-        return scan(overlay, start, end, **options)
+        return scan(engine, start, end, **options)
 
-    monkeypatch.setattr(Overlay, "scan", recorded_scan)
+    monkeypatch.setattr(SimulatedEngine, "scan", recorded_scan)
     run(node, put(b"k"), add(b"a", queue=STEM + b"{other}\x00"))
     node.tick(20)
     assert not [start for start in starts if b"{q}" in start]
