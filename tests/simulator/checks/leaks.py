@@ -36,7 +36,7 @@ KEPT = frozenset(
         "Access._compiled Auditor._recent Changes._marks ClientStreams._callers",
         "ClientStreams._disconnected Counts LogTimings Marks Retention RowCache TickClock",
         "DiskSpace._spare_readings LockQueue RecentDeletes UndoHistory._oldest",
-        "OverdueKeys._awaited TtlPacing._debts",
+        "OverdueKeys._awaited QueueIndex._cursors TtlPacing._debts",
         # The data of the last entry or command.
         "LeaseTable._undo_keys Timeline._authors Versions._chunks",
     )
