@@ -1,6 +1,7 @@
 """A consumer that waits in the leader, while nodes fail."""
 
 import asyncio
+import logging
 from dataclasses import replace
 
 import pytest
@@ -9,6 +10,7 @@ from kvorum import DeadlineExceeded
 from kvorum._core.link import WAITING_SILENCE_SECONDS
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.scenarios.scripted_cluster import CONFIG
+from tests.simulator.world.scheduler import SECOND
 
 
 def now():
@@ -65,6 +67,30 @@ def test_consumer_finds_the_new_leader(fault, seconds):
         leader.resume() if fault == "pause" else leader.start()
 
     run(scenario)
+
+
+@pytest.mark.parametrize("crashes", [1, 2, 3])
+def test_waiting_consumer_logs_an_outage_but_not_a_change_of_leader(crashes, caplog):
+    with quiet_cluster(nodes=3, partitions=1, config=CONFIG, liveness=100 * SECOND) as setup:
+
+        async def program(process):
+            async with process.client() as kv:
+                taking = asyncio.create_task(consume(kv))
+                await asyncio.sleep(1)
+                nodes = list(setup.cluster.members)
+                nodes.sort(key=lambda node: not node.manager.replicas[1].is_leader)
+                for node in nodes[:crashes]:
+                    node.crash(power_loss=False)
+                await asyncio.sleep(70)
+                for node in nodes[:crashes]:
+                    node.start()
+                await kv.queue("jobs").put("job", timeout=20)
+                await taking
+
+        setup.enter(program).start()
+    errors = [record.message for record in caplog.records if record.levelno == logging.ERROR]
+    assert len(errors) == (0 if crashes == 1 else 2)
+    assert all("cannot take a job from the queue 'jobs'" in error for error in errors)
 
 
 def test_change_of_leader_does_not_prolong_a_timeout():

@@ -8,6 +8,7 @@ from typing import NamedTuple, TypeVar
 from kvorum._core.results import TXN, Decoder
 from kvorum._errors import DeadlineExceeded, Locked, Stopped, Unavailable
 from kvorum._io.caller import ignore_error
+from kvorum._io.logger import LOGGER
 from kvorum._kv.jobs import Completion
 from kvorum._kv.levels import require_level
 from kvorum._recipes.client import RecipeClient
@@ -31,6 +32,7 @@ UNCOUNTED_MAX = 3
 """The number of interruptions of a job that do not count as failures. Without a limit, a job that
 always exceeds its worker's time limit would be delivered indefinitely.
 """
+RETRYING = "cannot take a job from the queue %s, retrying: %s"
 
 _CLAIMED: Decoder[wire.ClaimResult] = Decoder("claim", lambda result: result.claim)
 _HAS_JOB: Decoder[bool] = Decoder(
@@ -67,7 +69,7 @@ class Wait:
     """The `timeout` and `stop` of one take. The timeout starts when the take finds no job."""
 
     def __init__(self, name: str, seconds: float | None, stop: Stop | None) -> None:
-        self._name = name
+        self.name = name
         self._seconds = inf if seconds is None else seconds
         self.stop = stop
         self.has_begun = False
@@ -89,7 +91,7 @@ class Wait:
     def expire(self, grace_seconds: float = 0.0) -> None:
         """Raise `DeadlineExceeded` if the deadline has passed by `grace_seconds`."""
         if self.remaining <= -grace_seconds:
-            raise timed_out(DeadlineExceeded, f"no job arrived in {self._name}", self._seconds)
+            raise timed_out(DeadlineExceeded, f"no job arrived in {self.name}", self._seconds)
 
 
 class Claims:
@@ -150,8 +152,10 @@ class Claims:
             except Locked:  # the transaction that adds a job may already have committed
                 wait.expire(timeout)
                 await asyncio.sleep(PAUSE_SECONDS)
-            except (Unavailable, DeadlineExceeded):
+            except (Unavailable, DeadlineExceeded) as error:
                 wait.expire()
+                if isinstance(error, Unavailable):  # a change of the leader can cause the other
+                    LOGGER.error(RETRYING, wait.name, error)
                 await asyncio.sleep(PAUSE_SECONDS)
 
     async def _await_job(self, seconds: float, timeout: float | None) -> bool:

@@ -19,7 +19,7 @@ from kvorum._io.loop_thread import WAIT_SECONDS, LoopThread
 from kvorum._kv.fencing import raise_known_loss
 from kvorum._operations import as_int64
 from kvorum._recipes.outages import is_outage_or_loss, underlying_interrupt
-from kvorum._recipes.queues.claims import NextClaim
+from kvorum._recipes.queues.claims import RETRYING, NextClaim
 from kvorum._recipes.queues.deliveries import Deliveries
 from kvorum._recipes.queues.job import BlockingJob, Job
 from kvorum._recipes.stop import Stop, check_stop, until_set
@@ -185,7 +185,7 @@ class _Loop:
             return 0.0
         if not is_outage_or_loss(error):
             raise error
-        LOGGER.error("cannot take a job from the queue %s, retrying: %s", name, error)
+        LOGGER.error(RETRYING, name, error)
         self._failed_takes += 1
         return backoff(self._failed_takes - 1, PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
 
