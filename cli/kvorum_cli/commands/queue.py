@@ -11,13 +11,14 @@ from __future__ import annotations
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict
 from datetime import datetime
 from typing import TypeVar, get_args
 
 import click
 
-from kvorum import AsyncClient, DeadlineExceeded, Fence, Job, JobInfo, QueueCounts
+from kvorum import AsyncClient, DeadlineExceeded, Fence, Job, JobInfo, KvorumError, QueueCounts
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
@@ -44,6 +45,7 @@ from kvorum_cli.views.output import (
     name_of,
     write_json,
     write_line,
+    write_note,
     write_value,
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
@@ -52,6 +54,7 @@ from kvorum_proto.text.quoting import as_typed
 T = TypeVar("T")
 
 SHOWN_VALUE_BYTES = 60
+CHECK_NAME = "check the name with 'kvorum queue list'"
 JOB_ID = click.IntRange(min=1, max=2**63 - 1)
 state_option = click.option(
     "--state", type=click.Choice(get_args(JobState)), help="Only the jobs in this state."
@@ -249,7 +252,15 @@ def pause(name: str, holding: list[Fence] | None) -> None:
 
     Running jobs finish, and 'kvorum queue push' still adds jobs.
     """
-    call(lambda client: client.queue(name_of(name)).pause(holding=holding), name)
+
+    async def run(client: AsyncClient) -> None:
+        source = client.queue(name_of(name))
+        await source.pause(holding=holding)
+        with suppress(KvorumError):  # the pause has succeeded, and needs no read permission
+            if await source.counts() == QueueCounts(0, 0, 0, 0, 0, paused=True):
+                write_note(f"{as_typed(name)} has no jobs and no waiting workers; {CHECK_NAME}")
+
+    call(run, name)
     _report_pause(name, is_paused=True)
 
 
@@ -258,7 +269,8 @@ def pause(name: str, holding: list[Fence] | None) -> None:
 @holding_option
 def resume(name: str, holding: list[Fence] | None) -> None:
     """Deliver the jobs of a paused queue again."""
-    call(lambda client: client.queue(name_of(name)).resume(holding=holding), name)
+    if not call(lambda client: client.queue(name_of(name)).resume(holding=holding), name):
+        write_note(f"{as_typed(name)} was not paused; {CHECK_NAME}")
     _report_pause(name, is_paused=False)
 
 

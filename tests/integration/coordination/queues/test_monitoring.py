@@ -15,6 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum import AsyncClient, Client, PermissionDenied
 from kvorum._recipes.queues import inspection
+from kvorum_cli import main
 from kvorum_cli.exits import Exit
 from kvorum_server.gateway import queue_survey
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
@@ -191,6 +192,16 @@ def test_cli_shows_groups_keys_and_the_pause(kvorum):
     assert kvorum.json("queue", "pop", "ordered")["group"] == "[b]ada\x1b"
     assert "group" in kvorum(*push, "--delay", "1", code=Exit.REFUSED)
     assert "key" in kvorum(*push, "--key", "", code=Exit.REFUSED)
+
+
+def test_cli_pause_and_resume_of_a_misspelled_queue_print_a_note(kvorum):
+    def note(*arguments):
+        assert main.run(["--endpoints", kvorum.endpoints, "queue", *arguments]) == 0
+        return kvorum.capture.readouterr().err.decode()
+
+    assert "mial has no jobs and no waiting workers" in note("pause", "mial")
+    assert note("resume", "mial") == ""
+    assert "mial was not paused" in note("resume", "mial")
 
 
 async def test_cli_at_level_8_names_the_command_that_raises_the_level(tmp_path):
