@@ -31,6 +31,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
+from kvorum_server.kv.sessions.generated_ids import first_lease_id
 from tests.kit.kv_model_state import (
     Budget,
     Lease,
@@ -83,11 +84,11 @@ class Model:
 
     # --- Commands ---
 
-    def begin_entry(self, index: int, stamp: int, level: int) -> None:
+    def begin_entry(self, index: int, stamp: int, level: int, seed: int = 0) -> None:
         """Start the entry to which the following commands belong."""
         self.level = level
         self.stamp = stamp
-        self.next_lease = index * 1024
+        self.next_lease = first_lease_id(index, 0, seed)
 
     def apply(self, submission: Submission) -> Result:
         """Apply a command and return its result."""

@@ -70,3 +70,12 @@ def queue_of(key: bytes) -> bytes:
 def members_of(queue: bytes, group: bytes) -> bytes:
     """Return the prefix of the keys that list the jobs of `group`."""
     return queue + GROUP + b"%04x" % len(group) + group
+
+
+def kind_of(key: bytes, queue: bytes) -> bytes:
+    """Return the part of `key` between the prefix `queue` and a job's id.
+
+    >>> kind_of(b"q/failed/" + digits_of(7), b"q/"), kind_of(b"q/paused", b"q/")
+    (b'failed/', b'')
+    """
+    return key[len(queue) :][:-DIGITS]

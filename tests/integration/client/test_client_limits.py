@@ -153,7 +153,7 @@ async def test_bulk_methods_accept_more_keys_than_the_pending_limit(
 ) -> None:
     monkeypatch.setattr(pending, "PENDING_CALLS_MAX", 100)
     monkeypatch.setattr(caller, "STEP_CALLS_MAX", 100)
-    monkeypatch.setattr("kvorum._recipes.queues.queue.BATCH_JOBS_MAX", 100)
+    monkeypatch.setattr("kvorum._recipes.queues.adding.ADDED_JOBS_MAX", 100)
     items = {f"step/{number:03}".encode(): b"%d" % number for number in range(250)}
 
     async with cluster.client() as kv:

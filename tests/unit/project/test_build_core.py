@@ -46,3 +46,15 @@ def test_compiled_generator_expressions_do_not_rely_on_laziness() -> None:
         generators = {node for node in nodes if isinstance(node, ast.GeneratorExp)}
         kept += [f"{module}.py:{node.lineno}" for node in generators - consumed]
     assert not kept
+
+
+def test_compiled_modules_have_no_slice_that_can_end_before_its_start():
+    """Compiled code raises SystemError for `data[2:-2]` if `data` has fewer than four bytes."""
+    found = [
+        f"{module}.py:{node.lineno}"
+        for module in MODULES
+        for node in ast.walk(ast.parse((SERVER / f"{module}.py").read_text(encoding="utf-8")))
+        if isinstance(node, ast.Slice) and node.lower and isinstance(node.upper, ast.UnaryOp)
+        if ast.unparse(node) != "PREFIX_BYTES:-REVISION.size"  # each history row has both parts
+    ]
+    assert not found, "use two slices instead"

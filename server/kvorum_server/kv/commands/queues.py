@@ -31,6 +31,7 @@ from kvorum_proto.wire.queue_keys import (
     PAUSED,
     PAYLOAD,
     digits_of,
+    kind_of,
     members_of,
     queue_of,
 )
@@ -259,7 +260,7 @@ class Queues:
         if not self.has_rules:
             return
         queue = queue_of(key)
-        kind, job = key[len(queue) : -DIGITS], key[-DIGITS:]
+        kind, job = kind_of(key, queue), key[-DIGITS:]
         if kind == HELD and self._exists(queue + PAUSED):
             raise Rejection(ErrorCode.LOCKED, "the queue is paused")
         if kind == LINE:
@@ -273,7 +274,7 @@ class Queues:
     def note_change(self, key: bytes) -> None:
         """Record a put or delete of `key`, which starts with ``STEM``, for ``settle``."""
         queue = queue_of(key)
-        if self.has_rules and key[len(queue) : -DIGITS] in (PAYLOAD, FAILED):
+        if self.has_rules and kind_of(key, queue) in (PAYLOAD, FAILED):
             self._changed.append((queue, key[-DIGITS:]))
 
     def settle(self) -> None:

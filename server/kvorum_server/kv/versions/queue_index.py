@@ -5,7 +5,7 @@ The index exists only in memory. A claim gets the same job with or without it.
 
 from typing import Final
 
-from kvorum_proto.wire.queue_keys import DIGITS, HELD, LINE, STEM, queue_of
+from kvorum_proto.wire.queue_keys import DIGITS, HELD, LINE, STEM, kind_of, queue_of
 
 CURSORS_MAX: Final = 256
 TOUCHED_MAX: Final = 1024
@@ -53,7 +53,7 @@ class QueueIndex:
             self.changed[queue] = None
         cursor = self._cursors.get(queue)
         job = key[-DIGITS:]
-        if cursor is not None and job < cursor.start and key[len(queue) : -DIGITS] in (LINE, HELD):
+        if cursor is not None and job < cursor.start and kind_of(key, queue) in (LINE, HELD):
             cursor.touched.add(job)
             if len(cursor.touched) > TOUCHED_MAX:
                 del self._cursors[queue]

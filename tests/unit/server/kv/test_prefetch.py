@@ -7,8 +7,7 @@ from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.prefetch import SAMPLE_STRIDE
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
-from tests.kit.memory_engine import MemoryEngine
-from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.kv.kv_harness import CountingEngine, Harness
 
 CONFIG = Config(range_keys_max=30, scan_page_keys_max=30, row_cache_bytes=0)
 LEASES = range(1, 21)
@@ -36,24 +35,6 @@ COMMANDS = {
     "pages": {"txn": {"success": [{"range": part} for part in PARTS]}},
     "limit": {"txn": {"success": [{"range": ALL | {"limit": 20}}]}},
 }
-
-
-class CountingEngine(MemoryEngine):
-    reads = 0
-    scans = 0
-
-    def get(self, key):
-        self.reads += 1
-        return super().get(key)
-
-    def peek(self, key):
-        return False, None
-
-    def scan(self, start, end, *, reverse=False):
-        self.scans += self.skip_empty(start) < end
-        for row in super().scan(start, end, reverse=reverse):
-            self.reads += 1
-            yield row
 
 
 @pytest.fixture(

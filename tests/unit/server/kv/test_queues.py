@@ -24,26 +24,11 @@ from kvorum_proto.wire.queue_keys import FAILED, HALTED, HELD, LINE, PAUSED, PAY
 from kvorum_server.config import Config
 from kvorum_server.replica.admission.checks import admit
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
-from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_prefetch import CountingEngine
+from tests.unit.server.kv.kv_harness import CountingEngine, Harness
+from tests.unit.server.kv.queue_setup import PAUSE, QUEUE, RESUME, add, claim, key
 from tests.unit.server.kv.transaction_setup import OTHER, decide, finish, prepare
 
-QUEUE = keys.STEM + b"{q}\x00"
 NOW_US = 1_800_000_000_000_000
-PAUSE = Submission(put={"key": QUEUE + PAUSED})
-RESUME = Submission(delete={"key": QUEUE + PAUSED})
-
-
-def add(*values, queue=QUEUE, **options):
-    return Submission(add_jobs={"queue": queue, "values": values, "options": options})
-
-
-def claim(lease, queue=QUEUE, **fields):
-    return Submission(claim={"queue": queue, "lease": lease, "ttl_ms": 5000, **fields})
-
-
-def key(kind, job):
-    return QUEUE + kind + digits_of(job)
 
 
 def deletes(job, kinds=(LINE, HELD, PAYLOAD, keys.DELIVERIES)):

@@ -9,7 +9,7 @@ from kvorum_server.events import Abandoned, Disconnected, Queried, Stopping
 from kvorum_server.multigroup.tick_skipper import is_idle
 from kvorum_server.replica.job_waiters import CONNECTION_WAITERS_MAX, OFFER_MS
 from tests.simulator.world.engine import SimulatedEngine
-from tests.unit.server.kv.test_queues import PAUSE, QUEUE, RESUME, add, claim, key
+from tests.unit.server.kv.queue_setup import PAUSE, QUEUE, RESUME, add, claim, key
 from tests.unit.server.multigroup.manager_setup import CLIENT, CONFIG, GROUP, alone, put, trio
 
 OFFER_TICKS = OFFER_MS // CONFIG.tick_ms

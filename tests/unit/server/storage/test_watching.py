@@ -16,6 +16,7 @@ from kvorum_server.events import (
     Event,
     WatchesRequested,
 )
+from kvorum_server.kv.entry_seed import seed_of
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.record import EntriesAppended
 from kvorum_server.types import EntryKind
@@ -126,7 +127,7 @@ class Scenario:
         for record in self.machine(on_follower=False).log_records:
             if isinstance(record, EntriesAppended) and record.group == GROUP:
                 for entry in record.entries:
-                    model.begin_entry(entry.index, entry.stamp, entry.level)
+                    model.begin_entry(entry.index, entry.stamp, entry.level, seed_of(entry))
                     if entry.kind is EntryKind.COMMANDS:
                         for submission in parse_batch(entry.payload):
                             model.apply(submission)
