@@ -20,6 +20,7 @@ from kvorum._io.connector import Security
 from kvorum._io.loop_thread import LoopThread
 from kvorum._io.process import current_process
 from kvorum._kv.lease import BlockingLease
+from kvorum._kv.snapshot import BlockingSnapshot
 from kvorum._kv.watch import BlockingWatch
 from kvorum._recipes.barrier import BlockingBarrier, BlockingDoubleBarrier
 from kvorum._recipes.client import RecipeClient
@@ -151,6 +152,7 @@ class Client(Blocking[AsyncClient]):
     restore_point = blocking(AsyncClient.restore_point)
     apply_revert = blocking(AsyncClient.apply_revert)
     count = blocking(AsyncClient.count)
+    snapshot = blocking(AsyncClient.snapshot, BlockingSnapshot)
     watch = plain(AsyncClient.watch, BlockingWatch)
     view = factory(AsyncClient.view, BlockingView)
     backup = blocking(AsyncClient.backup)

@@ -52,7 +52,7 @@ def export(
     """Write keys, values and TTLs to FILE as JSON Lines.
 
     Without FILE, or with '-', writes to standard output. FILE appears only when it is complete.
-    The export is a consistent snapshot of each partition. Read it with 'kvorum import'.
+    The export is one consistent state of the keys. Read it with 'kvorum import'.
     """
     stem = os.fsencode(prefix)
     pattern = optional_bytes(match)

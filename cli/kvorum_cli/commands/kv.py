@@ -309,7 +309,7 @@ def scan(
     nothing and fails if no key matches, a key is not a valid name, a value is not text, or the two
     readers need different quoting.
 
-    A scan of any size reads one consistent snapshot of each partition.
+    A scan of any size reads one consistent state of the keys.
     """
     if env_reader and not env:
         raise click.UsageError("--env-reader requires --env")

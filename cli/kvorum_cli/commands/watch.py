@@ -87,7 +87,7 @@ def _is_valid_position(group: str, revision: object) -> bool:
     "first",
     type=StartPosition(),
     metavar="REVISION",
-    help="Start at this revision, or at a JSON object with one revision per partition. [now]",
+    help="Start at this revision. Across partitions, give a JSON object with one each. [now]",
 )
 @click.option("--present", is_flag=True, help="First report each existing key as a put.")
 @click.option(

@@ -12,12 +12,12 @@ from kvorum._archive.errors import ArchiveIOError, InvalidArchive
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
+from kvorum._kv import past_cuts
 from kvorum._kv.enclosing import Block
 from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END, prefix_end
 from kvorum._recipes.queues.info import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
-from kvorum._undo import snapshots
 from kvorum._undo.reach import undo_since
 from kvorum._undo.sources import revision_hint
 
@@ -51,7 +51,7 @@ async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) ->
 
 async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
     timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
-    return await snapshots.before_prepared_deletes(timeline, point)
+    return await past_cuts.before_prepared_deletes(timeline, point)
 
 
 def fence_context(fence: Fence) -> None:

@@ -9,7 +9,7 @@ from kvorum._archive.leases import Leases, Origin, decode_lease
 from kvorum._kv.timeline import misordered_error
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
-from kvorum_proto.wire.backup_file import encode_item
+from kvorum_proto.wire.backup_file import ItemsBlock, encode_item
 
 Record = tuple[bytes, int, bytes]
 """A key, its lease, and the encoded item. The item is empty if the key was deleted."""
@@ -21,7 +21,9 @@ SCHEMA = """
 PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -32000;
 CREATE TABLE changes (id INTEGER PRIMARY KEY, part, key, lease, start, size, txn);
-CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is_named, is_earlier);
+CREATE TABLE late (
+    id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is_named, is_earlier, addend
+);
 """
 
 # A *late* change was applied after the restored time. Late changes are kept or dropped by *unit*: a
@@ -31,14 +33,27 @@ CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is
 # 2. it was prepared in all partitions by the restored time, so it may have been acknowledged, and
 #    it has a write up to `cut`, so the segment has all its writes; or
 # 3. a counted unit writes the same key afterwards, because that write may depend on this unit.
+#    Shared increments, which have an `addend`, do not depend on each other.
 DROP_LATE = """
 WITH RECURSIVE counted (unit) AS (
     SELECT txn FROM changes WHERE txn IN (SELECT unit FROM late) AND id NOT IN (SELECT id FROM late)
     UNION SELECT unit FROM late GROUP BY unit HAVING max(prepared_us) <= ? AND max(is_in_cut)
     UNION SELECT earlier.unit FROM counted JOIN late USING (unit) JOIN late AS earlier
-        ON earlier.id = (SELECT max(id) FROM late AS o WHERE o.key = late.key AND o.id < late.id)
+        ON earlier.key = late.key AND earlier.id < late.id
+        AND earlier.id >= (
+            SELECT coalesce(max(id), 0) FROM late AS o
+            WHERE o.key = late.key AND o.id < late.id AND o.addend IS NULL
+        )
+        WHERE late.addend IS NULL OR earlier.addend IS NULL
 )
 DELETE FROM changes WHERE id IN (SELECT id FROM late WHERE unit NOT IN counted)
+"""
+
+# Sum the dropped increments that the last kept change of a key contains.
+EXCESS = """
+WITH kept (key, last) AS (SELECT key, max(id) FROM late JOIN changes USING (id, key) GROUP BY key)
+SELECT key, sum(addend) FROM kept JOIN late USING (key)
+WHERE id < last AND id NOT IN (SELECT id FROM changes) GROUP BY key
 """
 
 # Find a change that a revert's `before` has named, but that only rule 3 has kept.
@@ -80,6 +95,7 @@ class SelectedChanges:
         self._reached_groups: set[int] = set()
         """The partitions that have had a change at exactly `time_us`."""
         self._count = 0
+        self._excess: dict[bytes, int] = {}
         self._items = tempfile.TemporaryFile(dir=scratch)  # noqa: SIM115 - see `close`
         self._db = sqlite3.connect("")
         self._db.executescript(SCHEMA)
@@ -101,7 +117,7 @@ class SelectedChanges:
     def add(self, group: int, page: ChangePage) -> None:
         # `page.leases` describes each lease as it was when the archiver read it. A write's own
         # record of its lease is exact, so that record is used instead where it exists.
-        recorded = {change.item.lease for change in page.changes if change.leases.ttl_ms}
+        recorded = {change.item.lease for change in page.changes if change.details.ttl_ms}
         leases = (
             decode_lease(encoded) for lease, encoded in page.leases.items() if lease not in recorded
         )
@@ -129,8 +145,8 @@ class SelectedChanges:
             start += size
             if revision > floor:
                 self._note_if_late(group, change, transaction)
-            if change.leases.ttl_ms:
-                self.leases.describe_recorded(group, lease, change.leases, self._origin(group))
+            if change.details.ttl_ms:
+                self.leases.describe_recorded(group, lease, change.details, self._origin(group))
         self._db.executemany("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
 
     def _origin(self, group: int) -> Origin:
@@ -160,8 +176,9 @@ class SelectedChanges:
         )
         is_selected = not self._history_of or self._history_of(key)
         is_earlier = is_selected and change.time_us <= self._time_us
-        row = self._count, key, unit, prepared_us, is_in_cut, is_named, is_earlier
-        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+        addend = change.details.addend if change.details.HasField("addend") else None
+        row = self._count, key, unit, prepared_us, is_in_cut, is_named, is_earlier, addend
+        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
 
     def _note_log_time(self, group: int, change: HistoryEvent, *, is_late: bool) -> None:
         if not is_late:
@@ -181,6 +198,7 @@ class SelectedChanges:
         self._db.execute(DROP_LATE, (self._time_us,))
         if self._db.execute(NAMED_BUT_KEPT).fetchone():
             raise misordered_error(self._time_us + 1)
+        self._excess = dict(self._db.execute(EXCESS))
         self._db.execute("CREATE INDEX keys ON changes (part, key, id, lease, start, size)")
 
     def count_omitted(self) -> int:
@@ -193,4 +211,8 @@ class SelectedChanges:
         query = "SELECT key, lease, start, size, max(id) FROM changes WHERE part = ? GROUP BY key"
         for key, lease, start, size, _ in self._db.execute(f"{query} ORDER BY key", (group,)):
             self._items.seek(start)
-            yield key, lease, self._items.read(size)
+            encoded = self._items.read(size)
+            if excess := self._excess.get(key):
+                (item,) = ItemsBlock("the archive", start, 1, encoded).items()
+                encoded = encode_item(*item._replace(value=b"%d" % (int(item.value) - excess)))
+            yield key, lease, encoded

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from kvorum._core.call import CommandCall, Request
 from kvorum._core.link import Link
 from kvorum._core.route import Route
-from kvorum_proto.command_pb2 import Query
+from kvorum_proto.command_pb2 import LOCKED, Query
 from kvorum_proto.kv_pb2 import ClientFrame, Inquiry, Withdrawal
 
 FRAME_BYTES_MAX = 1 << 20
@@ -174,5 +174,7 @@ def _carry(call: Request, link: Link, now: float) -> int:
     link.in_flight[number] = call
     call.carriers = (*call.carriers, link) if call.carriers else (link,)
     call.sent_at = now
-    call.rejection = None
+    # A lock probably still exists, and explains a timeout better than the attempt in flight.
+    if call.rejection is not None and call.rejection.code != LOCKED:
+        call.rejection = None
     return number

@@ -7,6 +7,7 @@ acknowledges the result, which is then discarded.
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn, TypeAlias, TypeVar
 
@@ -94,6 +95,8 @@ class Caller:
         self.endpoints = tuple(endpoints)
         self.timeout = timeout
         self.environment = environment
+        self.contention = Counter[bytes]()
+        """How often the bounded increments of a key in transactions have met a lock."""
         self.dispatcher = Dispatcher(
             endpoints,
             jitter=environment.randomness.random,

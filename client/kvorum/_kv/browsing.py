@@ -7,8 +7,10 @@ from kvorum._core import scan as _scan
 from kvorum._core.results import RANGE
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
+from kvorum._kv.cuts import present_revisions
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.reading import allow_staleness
+from kvorum._kv.timeline import Revisions, Timeline
 from kvorum._operations import (
     TO_THE_END,
     as_bytes,
@@ -40,7 +42,7 @@ class BrowsingMethods(KeyValue):
 
         Keys that contain `delimiter` after `prefix` are combined into one entry for their common
         prefix. The listing skips over such keys, so a large subtree costs about one request per
-        partition. Like `scan`, the listing sees a snapshot of each partition.
+        partition. Like `scan`, the listing sees one state of the keys.
 
         Args:
             prefix: List the keys with this prefix, which usually ends with `delimiter`.
@@ -94,13 +96,17 @@ class Listing:
         self._caller = caller
         self._timeout = timeout
         self._page_sizes: dict[int, int] = {}
+        self._cut = Revisions()
 
     async def pages(
         self, query: Query, last: bytes, limit: int
     ) -> AsyncIterator[Iterable[LevelEntry]]:
         """Yield pages of the entries after the key `last`. A `limit` of 0 means no limit."""
-        table = await self._caller.table("list_level", self._timeout)
-        groups = table.groups_of_range(query.range.key, query.range.range_end)
+        key, range_end = query.range.key, query.range.range_end
+        timeline = await Timeline.of(self._caller, key, range_end, self._timeout, "list_level")
+        groups = timeline.groups
+        if len(groups) > 1 and query.consistency != Query.STALE:
+            self._cut = await present_revisions(timeline)
         query.range.key = max(query.range.key, last)  # the loop below skips `last` itself
         count = 0
         async for page in _scan.items(self._read_page, groups, query, 0).pages:
@@ -127,6 +133,8 @@ class Listing:
         """
         size = self._page_sizes.get(group, PAGE_ITEMS_MIN)
         query.range.limit = size
+        if self._cut:
+            query.range.revision = self._cut[group]
         route = self._caller.dispatcher.route(group, any_replica=bool(query.consistency))
         page = await self._caller.query(route, query, RANGE, self._timeout)
         items: list[Item] = []

@@ -12,19 +12,20 @@ from typing import Literal
 from kvorum._core import scan as _scan
 from kvorum._core.results import (
     GET,
-    RANGE,
 )
 from kvorum._errors import InvalidRequest
-from kvorum._io.caller import Caller, Pending
+from kvorum._io.caller import Pending
 from kvorum._kv.base import ClientBase
+from kvorum._kv.cuts import Cut, present_cut, present_revisions
 from kvorum._kv.key_dict import KeyDict
-from kvorum._kv.timeline import Revisions, Timeline, as_point
+from kvorum._kv.past_cuts import past_cut
+from kvorum._kv.scans import RangeScan
+from kvorum._kv.snapshot import Snapshot
+from kvorum._kv.timeline import Timeline, as_point
 from kvorum._kv.watch import Places, Watch
 from kvorum._operations import (
-    UINT32_MAX,
     as_key,
     as_seconds,
-    glob_of,
     range_of,
     reject_string,
     start_of,
@@ -33,7 +34,6 @@ from kvorum._types import (
     Bytes,
     Duration,
     Item,
-    ScanResult,
     Time,
 )
 from kvorum_proto.command_pb2 import Query
@@ -102,8 +102,8 @@ class ReadMethods(ClientBase):
     ) -> KeyDict[Item | None]:
         """Read many keys concurrently.
 
-        The reads are independent and do not form a snapshot. More than 16,384 keys are read in
-        steps of that size.
+        The reads are independent; use `snapshot` for consistent ones. More than 16,384 keys are
+        read in steps of that size.
 
         Args:
             keys: The keys.
@@ -161,9 +161,8 @@ class ReadMethods(ClientBase):
     ) -> AsyncIterator[Item]:
         """Iterate over the items of a range in key order.
 
-        Pages are fetched during iteration, all at the revision of the first page, so the scan sees
-        a snapshot of each partition. The snapshots of different partitions are taken close
-        together, but not at the same instant.
+        Pages are fetched during iteration, but the scan sees one state of the range, which contains
+        only whole transactions. With `max_staleness`, each partition is read at its own time.
 
         Args:
             first: The positional form of `start`, which requires `end`.
@@ -187,6 +186,7 @@ class ReadMethods(ClientBase):
 
         Raises:
             Compacted: The scan's revision has been compacted.
+            Locked: A transaction that writes to the range was in doubt until the deadline.
             SeveralPartitions: `revision` is a number and the range spans partitions.
 
         Example::
@@ -195,37 +195,29 @@ class ReadMethods(ClientBase):
             assert [item.value async for item in kv.scan(prefix="user/")] == [b"Ada", b"Grace"]
         """
         key, range_end = range_of(start_of("scan", first, start, end), end, prefix)
-        if limit < 0 or page_size < 1:
-            raise InvalidRequest(
-                f"limit must be at least 0 and page_size at least 1, but they are {limit} and "
-                f"{page_size}"
-            )
-        matches = None
-        if match is not None:
-            key, range_end, matches = glob_of(match, key, range_end)
-        query = Query()
-        query.range.key, query.range.range_end = key, range_end
-        # The client applies the pattern, so the nodes cannot know when `limit` is reached.
-        read_limit = 0 if matches else limit
-        query.range.limit = min(read_limit or page_size, page_size, UINT32_MAX)
-        query.range.reverse = reverse
-        query.range.keys_only = keys_only
+        scan = RangeScan.of(
+            key,
+            range_end,
+            match=match,
+            limit=limit,
+            reverse=reverse,
+            keys_only=keys_only,
+            page_size=page_size,
+        )
         point = as_point(revision, "revision")
         if max_staleness is not None:
-            allow_staleness(query, max_staleness)
+            allow_staleness(scan.query, max_staleness)
 
         async def pages() -> AsyncIterator[Iterable[Item]]:
-            timeline = await Timeline.of(self._caller, key, range_end, timeout, "scan")
-            revisions = await timeline.at(point)
-            left = limit or None
-            async for page in scan_groups(self._caller, query, revisions, read_limit, timeout):
-                if matches:
-                    page[:] = [item for item in page if matches(item.key)][:left]
-                    if left is not None:
-                        left -= len(page)
+            timeline = await Timeline.of(self._caller, *scan.range, timeout, "scan")
+            if not point:
+                cut = await present_cut(timeline, scan.query)
+            elif max_staleness is None:
+                cut = await past_cut(timeline, point)
+            else:
+                cut = Cut(await timeline.at(point))
+            async for page in scan.pages(timeline, cut):
                 yield page
-                if left == 0:
-                    return
 
         return _scan.Paged(pages())
 
@@ -242,9 +234,9 @@ class ReadMethods(ClientBase):
     ) -> int:
         """Count the keys in a range. Without arguments, count all keys.
 
-        Each partition counts at its own revision. The duration grows with the number of keys, but
-        the node serves other requests meanwhile. Once a node has counted all keys of a partition,
-        it keeps that total up to date and does not need to count them again.
+        Like `scan`, this sees only whole transactions. The duration grows with the number of keys,
+        but the node serves other requests meanwhile. Once a node has counted all keys of a
+        partition, it keeps that total up to date and does not need to count them again.
 
         Args:
             first: The positional form of `start`, which requires `end`.
@@ -273,12 +265,46 @@ class ReadMethods(ClientBase):
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
         table, timeout = await self._caller.connect("count", timeout)
-        calls = []
-        for group in table.groups_of_range(key, range_end):
-            route = self._caller.dispatcher.route(group, any_replica=max_staleness is not None)
-            calls.append(self._caller.start_query(route, query, RANGE, timeout))
-        pages = await self._caller.finish_all(calls)
-        return sum(page.count for page in pages)
+        groups = table.groups_of_range(key, range_end)
+        cut = await present_cut(Timeline(self._caller, key, range_end, groups, timeout), query)
+        return sum(page.count for page in cut.first_pages)
+
+    async def snapshot(
+        self,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        timeout: Duration | None = None,
+    ) -> Snapshot:
+        """Fix the current state of a range, for several consistent reads of any size.
+
+        Without arguments, the snapshot covers all keys.
+
+        Args:
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            A `Snapshot`, which needs no closing.
+
+        Raises:
+            Locked: A transaction that writes to the range was in doubt until the deadline.
+
+        Example::
+
+            await kv.put_many({"wallet/ada": "70", "wallet/bob": "30"})
+            wallets = await kv.snapshot(prefix="wallet/")
+            await kv.put("wallet/ada", "0")
+            assert sum([int(item.value) async for item in wallets.scan()]) == 100
+        """
+        key, range_end = range_of(start, end, prefix)
+        table, timeout = await self._caller.connect("snapshot", timeout)
+        groups = table.groups_of_range(key, range_end)
+        timeline = Timeline(self._caller, key, range_end, groups, timeout)
+        return Snapshot(self._caller, key, range_end, await present_revisions(timeline))
 
     def watch(
         self,
@@ -303,8 +329,8 @@ class ReadMethods(ClientBase):
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
-            from_revision: The first revision to deliver, in every partition of the range. To resume
-                an earlier watch, pass its `Watch.places`, which has a revision for each partition.
+            from_revision: The `Watch.places` of an earlier watch to resume, or the first revision
+                to deliver. For a range in several partitions, the only valid number is 1.
             previous: Include the previous item in each event, unless it is compacted.
             only: Deliver only `"put"` or only `"delete"` events.
             timeout: The deadline for starting the watch, in seconds. It does not limit the wait for
@@ -342,29 +368,6 @@ class ReadMethods(ClientBase):
             without_deletes=only == "put",
         )
         return Watch(self._caller, request, from_revision, timeout)
-
-
-async def scan_groups(
-    caller: Caller, query: Query, revisions: Revisions, limit: int, timeout: Duration | None
-) -> AsyncIterator[list[Item]]:
-    """Yield the merged pages of the range `query`, with each group at its revision (0: latest)."""
-
-    def start(group: int, page: Query) -> Pending[ScanResult]:
-        if revisions[group]:
-            page = Query.FromString(page.SerializeToString())
-            page.range.revision = revisions[group]
-        route = caller.dispatcher.route(group, any_replica=bool(page.consistency))
-        return caller.start_query(route, page, RANGE, timeout)
-
-    async def read_page(group: int, page: Query) -> ScanResult:
-        return await caller.finish(start(group, page))
-
-    query = _scan.with_short_pages(query)
-    first_pages = await caller.finish_all([start(group, query) for group in revisions])
-    pages = _scan.pages(read_page, list(revisions), query, limit, first_pages)
-    del first_pages  # otherwise they would stay in memory until the scan ends
-    async for page in pages:
-        yield page
 
 
 def allow_staleness(query: Query, max_staleness: Duration) -> None:

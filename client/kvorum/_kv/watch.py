@@ -27,6 +27,7 @@ from kvorum._errors import (
     DeadlineExceeded,
     InvalidRequest,
     KvorumError,
+    SeveralPartitions,
     Unavailable,
     WrongLoop,
 )
@@ -195,6 +196,12 @@ class Watch:
                 groups, wanted.key, wanted.range_end, self._timeout, self._staleness_ms_max
             )
             return {group: revision + 1 for group, revision in revisions.items()}
+        if isinstance(given, int) and given > 1 and len(groups) > 1:
+            raise SeveralPartitions(
+                "the range spans several partitions, whose revisions differ, so a watch from "
+                f"revision {given} would skip changes; resume from the 'places' of the earlier "
+                "watch instead (CLI: --from with its JSON; gRPC: resume; HTTP: Last-Event-ID)"
+            )
         start_revisions = (
             dict.fromkeys(groups, given) if isinstance(given, int) else _as_places(given)
         )

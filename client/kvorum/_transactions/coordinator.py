@@ -9,6 +9,7 @@ transaction. After that, only the primary knows the outcome. See `docs/reference
 """
 
 import enum
+from collections import Counter
 from collections.abc import Container, Mapping
 from dataclasses import replace
 from typing import Literal, TypeAlias
@@ -37,6 +38,9 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
 )
 from kvorum_proto.wire.transaction_ids import NUMBER_BYTES, text_of
+from kvorum_proto.wire.txns import is_unbounded_increment
+
+CONTENDED_KEYS_MAX = 1024
 
 Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 """The responses to one phase of a commit, by group. A group that has not responded has no entry,
@@ -65,15 +69,43 @@ def identity_of(text: str) -> TransactionId:
     return identity
 
 
-def primary_of(parts: Mapping[int, TransactionPart], fenced: Container[int] = ()) -> int:
-    """Choose the primary: among the groups with writes, the one with the most reads and fences."""
-    # The primary does not prepare and so locks no keys. This choice saves the most read locks.
+def primary_of(
+    parts: Mapping[int, TransactionPart],
+    fenced: Container[int] = (),
+    contention: Mapping[bytes, int] | None = None,
+) -> int:
+    """Choose the primary among the groups with writes. The primary does not prepare, and so locks
+    no keys.
+
+    Prefer the group of the most contended increment, and then the one that saves the most read
+    locks. `contention` counts how often the increments of a key have met a lock.
+    """
     written = [group for group, part in parts.items() if part.writes]
     assert written, "a commit requires a write"
-    return max(
-        written,
-        key=lambda group: len(parts[group].reads) + len(parts[group].scans) + (group in fenced),
-    )
+
+    def merit(group: int) -> tuple[int, int]:
+        part = parts[group]
+        locked = 0
+        if contention:
+            locked = max(contention.get(write.increment.key, 0) for write in part.writes)
+        return locked, len(part.reads) + len(part.scans) + (group in fenced)
+
+    return max(written, key=merit)
+
+
+def record_contention(
+    contention: Counter[bytes], parts: Mapping[int, TransactionPart], responses: Answers
+) -> None:
+    """Count the bounded increments in the groups that have responded with `Locked`."""
+    for group, response in responses.items():
+        if isinstance(response, Locked):
+            if len(contention) >= CONTENDED_KEYS_MAX:
+                contention.clear()
+            contention.update(
+                write.increment.key
+                for write in parts[group].writes
+                if write.HasField("increment") and not is_unbounded_increment(write)
+            )
 
 
 class Phase(enum.Enum):

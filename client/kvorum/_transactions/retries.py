@@ -12,7 +12,7 @@ from kvorum._errors import Conflict, KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._kv.jobs import Completion
-from kvorum._transactions.reservation import Reservation, hold_seconds_for
+from kvorum._kv.reservation import Reservation, hold_seconds_for
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.transaction_ids import WRITE_DELAY_MS_MAX
 

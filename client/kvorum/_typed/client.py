@@ -15,6 +15,7 @@ from kvorum._recipes.optimistic import ATTEMPTS_MAX
 from kvorum._transactions import methods
 from kvorum._transactions.methods import TransactionMethods
 from kvorum._transactions.transactions import Protocol, Transaction
+from kvorum._typed.snapshot import BlockingTypedSnapshot, TypedSnapshot
 from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._typed.view import BlockingTypedView, TypedView
@@ -317,6 +318,28 @@ class TypedClient(Generic[T]):
         )
         return typed_items(items, self._codec)
 
+    async def snapshot(
+        self,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        timeout: Duration | None = None,
+    ) -> TypedSnapshot[T]:
+        """Fix the current state of a range for consistent reads, like `AsyncClient.snapshot`.
+
+        Returns:
+            A `TypedSnapshot`, which needs no closing.
+
+        Example::
+
+            await kv.put_many({"wallet/ada": "70", "wallet/bob": "30"})
+            wallets = await kv.typed(JSON).snapshot(prefix="wallet/")
+            assert sum([item.value async for item in wallets.scan()]) == 100
+        """
+        snapshot = await self._client.snapshot(prefix=prefix, start=start, end=end, timeout=timeout)
+        return TypedSnapshot(snapshot, self._codec)
+
     def watch(
         self,
         key: Bytes | None = None,
@@ -403,6 +426,7 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
     compare_and_set = blocking(TypedClient[T].compare_and_set)
     update = blocking(TypedClient[T].update)
     scan = iterating(TypedClient[T].scan)
+    snapshot = blocking(TypedClient[T].snapshot, BlockingTypedSnapshot)
     watch = plain(TypedClient[T].watch, BlockingTypedWatch)
     view = factory(TypedClient[T].view, BlockingTypedView)
     transaction = plain(TypedClient[T].transaction, BlockingTypedTransaction)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from kvorum._errors import InvalidRequest
+from kvorum._kv.scans import get_at
 from kvorum._kv.timeline import Timeline
 from kvorum._types import Item
 from kvorum._undo.history import Change, Span, common_prefix, is_series, signature_of, writes
@@ -14,7 +15,6 @@ from kvorum._undo.plan import Revert, differences
 from kvorum._undo.removed_ttls import RemovedTtls
 from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum._undo.selection import RevertSelection
-from kvorum._undo.snapshots import get_at
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.text.times import from_microseconds
 

@@ -6,7 +6,7 @@ from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import EVENT_KEY, EVENT_ROW, HAS_TRAILER, events, mod_revision
 from kvorum_server.kv.sessions.lease import LeaseTable
-from kvorum_server.kv.versions.event_leases import leases_by_position
+from kvorum_server.kv.versions.event_details import details_by_position
 from kvorum_server.kv.versions.event_search import CURSOR
 from kvorum_server.kv.versions.mvcc import Versions, fill_item, lease_of
 from kvorum_server.kv.versions.scan import Budget
@@ -44,7 +44,7 @@ def fill_changes(
     for row_key, row in engine.scan(start, table_end(space, Table.EVENT)):
         trailer = trailer_of(row)
         log_time = EVENT_ROW.unpack_from(row)[0] % HAS_TRAILER  # without the flag bit
-        records = leases_by_position(trailer)
+        records = details_by_position(trailer)
         for index, (_, key, version) in enumerate(events(row)):
             revision = mod_revision(version)
             if revision > until:
@@ -58,12 +58,14 @@ def fill_changes(
                 return CURSOR.pack(row_key[PREFIX_BYTES:], index)
             author = author_of(trailer, revision)
             identity = lease_of(version)
-            record = records.get(index) if identity else None
+            record = records.get(index)
+            if record is not None and not (identity or record.HasField("addend")):
+                record = None  # an archive does not need a removed TTL
             change = changes.add(
-                time_us=trailer.time_us, log_time=log_time, author=author, leases=record
+                time_us=trailer.time_us, log_time=log_time, author=author, details=record
             )
             fill_item(change.item, key, version)
-            if identity and record is None:
+            if identity and (record is None or not record.ttl_ms):
                 _describe_lease(page, identity, leases)
         skipped_events = 0
     return b""
@@ -71,7 +73,7 @@ def fill_changes(
 
 def _describe_lease(page: ChangePage, identity: int, leases: LeaseTable) -> None:
     """Add the lease `identity` to `page`, unless it has expired or been revoked. This is for an old
-    event, which has no record of its lease (see ``kv/versions/event_leases.py``).
+    event, which has no record of its lease (see ``kv/versions/event_details.py``).
     """
     lease = leases.find(identity)
     if lease is not None and not lease.is_ending:

@@ -30,7 +30,7 @@ Terms in the list above:
 * *Last revision* is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
-* For the *trailer*, see ``versions/timeline.py`` and ``versions/event_leases.py``.
+* For the *trailer*, see ``versions/timeline.py`` and ``versions/event_details.py``.
 * A *chunk* is one row of the event table. The events of one entry are packed into one or more
   numbered chunks.
 * A *version* is a header (``VERSION``) followed by a key's value. The *version counter* in the

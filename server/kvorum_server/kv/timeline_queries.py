@@ -26,7 +26,7 @@ from kvorum_server.kv.rows import (
     events,
     mod_revision,
 )
-from kvorum_server.kv.versions.event_leases import leases_by_position
+from kvorum_server.kv.versions.event_details import details_by_position
 from kvorum_server.kv.versions.event_search import CURSOR, EventSearch
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
 from kvorum_server.kv.versions.scan import READ_ROWS, Budget
@@ -124,7 +124,7 @@ class TimelineQueries:
             if query.transactions_only and not _has_transaction(trailer, query.started_until_us):
                 continue
             found = events(row)[:remaining]
-            leases = leases_by_position(trailer)
+            details = details_by_position(trailer)
             rows_left -= len(found)
             for index, (_, key, version) in reversed(list(enumerate(found))):
                 revision = mod_revision(version)
@@ -145,7 +145,7 @@ class TimelineQueries:
                     page.cursor = CURSOR.pack(name, index + 1)  # this event has not been listed
                     return
                 change = page.changes.add(
-                    time_us=trailer.time_us, author=author, leases=leases.get(index)
+                    time_us=trailer.time_us, author=author, details=details.get(index)
                 )
                 fill_item(change.item, key, version, keys_only=query.keys_only)
 

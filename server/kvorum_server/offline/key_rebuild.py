@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from kvorum_server.kv.rows import EVENT_KEY, LEASE_ID, STAMP, TTL_INDEX, events, is_tombstone
 from kvorum_server.kv.sessions.lease_state import LeaseState, lease_row
-from kvorum_server.kv.versions.event_leases import leases_by_position
+from kvorum_server.kv.versions.event_details import details_by_position
 from kvorum_server.kv.versions.large_values import SUMMARY_BYTES, large_key
 from kvorum_server.kv.versions.mvcc import lease_of
 from kvorum_server.kv.versions.timeline import trailer_of
@@ -63,7 +63,7 @@ def rebuild_ttls(engine: Engine, space: int) -> None:
     passed = _passed_deadlines(engine, space)
     for _, row in engine.scan(table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)):
         found = events(row)
-        for position, record in leases_by_position(trailer_of(row)).items():
+        for position, record in details_by_position(trailer_of(row)).items():
             # A keep-alive writes no event, and may have extended any TTL that had started by then.
             if not record.private or record.deadline - record.ttl_ms <= renewed_at:
                 continue

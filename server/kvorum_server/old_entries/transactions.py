@@ -44,10 +44,12 @@ class OldTransactions(Transactions):
             result.decide.outcome = ABORTED
             result.decide.revision = self._versions.revision_so_far
 
-    def _make_intents(self, part: TransactionPart, budget: Budget) -> TransactionPart:
+    def _make_intents(
+        self, part: TransactionPart, budget: Budget, *, is_prepare: bool = False
+    ) -> TransactionPart:
         if self.levels.entry < 5:  # the keys of an ending lease can be locked
             return self.intents.make(part, budget)
-        return super()._make_intents(part, budget)
+        return super()._make_intents(part, budget, is_prepare=is_prepare)
 
     def _record_abort(self, identity: TransactionId, participants: tuple[GroupId, ...]) -> None:
         """Record an abort with all its `participants`, however many aborts wait for them."""

@@ -45,8 +45,8 @@ async def test_list_level_skips_large_subtrees(kv: AsyncClient, cluster: Cluster
     address = cluster.nodes[0].address
     before = (await kv.status(address)).answered
     assert [entry.key async for entry in kv.list_level()] == [b"a/", b"b/"]
-    # Each of the three partitions serves one page per subtree, and an empty last page.
-    assert (await kv.status(address)).answered - before <= 3 * (2 + 1)
+    # Each partition serves two reads for the cut, one page per subtree, and an empty last page.
+    assert (await kv.status(address)).answered - before <= 3 * (2 + 2 + 1)
 
 
 def test_blocking_client_browses_its_namespace(cluster: Cluster) -> None:

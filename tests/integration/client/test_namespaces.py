@@ -52,6 +52,10 @@ async def test_namespaces_are_isolated(
         b"x",
     ]
     assert await neighbour.count() == 1
+    snapshot = await team.snapshot()
+    assert [item.key async for item in snapshot.scan()] == [b"x", b"y", b"{t}z"]
+    assert (await snapshot.get("x")).value == b"1"
+    assert await snapshot.count() == 3
     assert (await team.delete_range(everything=True, previous=True)).previous[0].key == b"x"
     assert [item.key async for item in kv.scan()] == [b"team-a", b"team-ab/x"]
 

@@ -17,6 +17,7 @@ import pytest
 from tests.simulator import profiles
 from tests.simulator.mutants import (
     backlog,
+    cuts,
     fitness,
     follower_reads,
     gateway,
@@ -407,6 +408,18 @@ MUTANTS = (
     # Disk space
     Mutant(space.discard_needed_replica, "docs/operate/disk-space.md", profiles.scarce_space),
     Mutant(space.keep_stranded_replica, "docs/operate/disk-space.md", profiles.scarce_space),
+    # Reads across partitions
+    Mutant(cuts.read_floor_with_pages, "design: reads", profiles.remote_fences, "reads"),
+    Mutant(cuts.scan_past_locks, "design: reads", profiles.remote_fences, "reads"),
+    Mutant(cuts.skip_history_check, "kvorum 0.8.0", profiles.remote_fences, "reads"),
+    Mutant(cuts.trust_reservation, "design: reads", profiles.remote_fences, "reads"),
+    Mutant(
+        cuts.scan_without_reservation,
+        "design: reads",
+        profiles.regional_network,
+        "readers under load",
+    ),
+    Mutant(cuts.read_past_shared_increment, "design: reads", profiles.slow_decisions, "accounts"),
     # Queues
     Mutant(queues.merge_put_into_started_job, "design: queues", profiles.working_cluster, "groups"),
     Mutant(queues.claim_while_paused, "design: queues", profiles.working_cluster, "groups"),

@@ -33,10 +33,10 @@ from kvorum_server.kv.versions.scan import Budget
 def leave_scanned_ranges_unlocked(patch: pytest.MonkeyPatch) -> None:
     """A transaction locks the keys that it scanned but not the gaps between them."""
 
-    def may_write(self: LockTable, key: bytes, is_append: bool = False) -> bool:
+    def may_add(self: LockTable, key: bytes, is_append: bool = False) -> bool:
         return key not in self._writers and key not in self._readers
 
-    patch.setattr(LockTable, "may_write", may_write)
+    patch.setattr(LockTable, "may_add", may_add)
 
 
 def read_ignoring_locks(patch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,7 @@ from tests.simulator.scenarios.locking import Locking
 from tests.simulator.scenarios.meeting import Meeting
 from tests.simulator.scenarios.ordering import Ordering
 from tests.simulator.scenarios.publishing import Publishing
+from tests.simulator.scenarios.reading import Reading
 from tests.simulator.scenarios.repeating import Repeating
 from tests.simulator.scenarios.retrying import Retrying
 from tests.simulator.scenarios.reverting import Reverting
@@ -51,6 +52,7 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "pipeline": Pipeline,
     "places": Booking,
     "queue": Working,
+    "reads": Reading,
     "repeated requests": Repeating,
     "retries": Retrying,
     "revert": Reverting,

@@ -183,7 +183,7 @@ NAMESPACED = {
     *("transaction", "run_transaction", "lease", "lease_info"),
     *("lock", "read_write_lock", "semaphore", "election", "queue", "party", "locks", "break_lock"),
     *("barrier", "double_barrier", "typed", "run_as_leader", "list_level", "history"),
-    *("folded_history", "queues"),
+    *("folded_history", "queues", "snapshot"),
     *("revert", "apply_revert", "restore_point"),
 }
 CLUSTER_WIDE = {

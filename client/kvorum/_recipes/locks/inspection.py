@@ -8,8 +8,11 @@ from operator import itemgetter
 
 from kvorum._core.results import LEASE_REVOKE, TIME
 from kvorum._errors import InvalidRequest, LeaseNotFound, PermissionDenied
+from kvorum._kv.cuts import Cut
 from kvorum._kv.lease_keeper import wait_for_key_deletion
-from kvorum._operations import RecipeKey
+from kvorum._kv.scans import RangeScan
+from kvorum._kv.timeline import Timeline
+from kvorum._operations import RecipeKey, range_of
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.recipe import untagged
 from kvorum._types import Bytes, Duration, Item
@@ -84,7 +87,11 @@ async def _read(
     items: list[Item] = []
     for kind in KINDS:
         prefix = b"\x00%s\x00" % kind.encode() if name is None else client.prefix_of(kind, name)
-        items += [item async for item in client.scan(prefix=RecipeKey(prefix), timeout=timeout)]
+        key, range_end = range_of(None, None, RecipeKey(prefix))
+        timeline = await Timeline.of(client.caller, key, range_end, timeout, "locks")
+        # No lock spans partitions, and a user who may read only some locks could not find a cut.
+        latest = Cut(await timeline.at(0))
+        items += [item async for item in RangeScan.of(key, range_end).items(timeline, latest)]
     namespace = client.caller.name_prefix
     return {
         key: replace(info, name=info.name.removeprefix(namespace))

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
 from kvorum_proto.wire.fences import fences_in
 from kvorum_proto.wire.queue_keys import LINE, PAYLOAD
-from kvorum_server.kv.commands.locks import is_in_range, key_of
+from kvorum_server.kv.commands.locks import is_in_range, key_of, shared_increments
 from kvorum_server.types import TO_THE_END
 
 Span = tuple[bytes, bytes]
@@ -45,11 +45,16 @@ class Footprint(NamedTuple):
     writes: KeySet
     is_backup: bool = False
     """Whether the request is a backup's read lock on all keys."""
+    increments: frozenset[bytes] = frozenset()
+    """The keys in ``writes`` whose lock the request shares with other increments."""
 
     def conflicts_with(self, other: "Footprint") -> bool:
+        writes = self.writes
+        if self.increments and other.increments:
+            writes = KeySet(writes.keys - (self.increments & other.increments), writes.ranges)
         return (
             self.writes.overlaps(other.reads)
-            or self.writes.overlaps(other.writes)
+            or writes.overlaps(other.writes)
             or other.writes.overlaps(self.reads)
         )
 
@@ -72,7 +77,7 @@ def footprint_of_part(part: TransactionPart) -> Footprint:
     # `part` may not have been validated yet. Skip invalid kinds of writes here; validation will
     # reject the transaction.
     writes = [(key_of(write), b"") for write in part.writes if _is_point_write(write)]
-    return Footprint(key_set(reads), key_set(writes), part.everything)
+    return Footprint(key_set(reads), key_set(writes), part.everything, shared_increments(part))
 
 
 def _is_point_write(write: Operation) -> bool:
@@ -104,7 +109,7 @@ def footprint_of_command(submission: Submission) -> Footprint | None:
     if not submission.fences:
         return footprint
     keys = footprint.reads.keys | {key for key, _ in fences_in(submission.fences)}
-    return Footprint(KeySet(keys, footprint.reads.ranges), footprint.writes, footprint.is_backup)
+    return footprint._replace(reads=KeySet(keys, footprint.reads.ranges))
 
 
 def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[Span, bool]]:

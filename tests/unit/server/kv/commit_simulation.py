@@ -81,6 +81,8 @@ class Client:
     three_phases: bool
     not_after: int
     increments_counter: bool
+    minimum: int | None
+    """A bound makes the lock of the increment exclusive."""
     claim_group: int
     """The group in which the client writes the key CLAIM, or 0 if it does not write that key."""
     scans: bool
@@ -115,7 +117,7 @@ class Client:
         """
         part = TransactionPart(writes=[Operation(put=Put(key=self.key, value=self.number))])
         if self.increments_counter:
-            part.writes.append(Operation(increment=wire.Increment(key=COUNTER, by=1)))
+            part.writes.add(increment=wire.Increment(key=COUNTER, by=1, minimum=self.minimum))
         if self.claim_group:
             if self.scans:
                 part.scans.append(wire.RangeRead(key=CLAIM, range_end=CLAIM + b"~", revision=1))
@@ -162,6 +164,7 @@ class CommitSimulation:
             three_phases,
             self.generator.randrange(LIFETIME // 3, LIFETIME),
             increments_counter=not self.claims and self.generator.random() < 0.5,
+            minimum=self.generator.choice((None, 0)),
             claim_group=self.generator.choice(GROUPS) if self.claims else 0,
             scans=self.scans,
         )

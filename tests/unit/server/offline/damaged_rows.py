@@ -24,7 +24,7 @@ from kvorum_server.kv.rows import (
     events_end,
 )
 from kvorum_server.kv.versions.large_values import SUMMARY_BYTES
-from kvorum_server.kv.versions.timeline import with_leases
+from kvorum_server.kv.versions.timeline import with_details
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import RENEWED, MetaRow, Table, escape, table_prefix
 from tests.unit.server.multigroup.manager_setup import GROUP
@@ -54,7 +54,7 @@ def future_renewal(engine: RocksEngine, space: int) -> Rows:
 def lease_of_a_missing_event(engine: RocksEngine, space: int) -> Rows:
     key, row = newest_row(engine, space, Table.EVENT)
     end = events_end(row)
-    trailer = with_leases(row[end:] or bytes(4), [wire.EventLeases(position=999, ttl_ms=500)])
+    trailer = with_details(row[end:] or bytes(4), [wire.EventDetails(position=999, ttl_ms=500)])
     return {key: bytes([row[0] | 0x80]) + row[1:end] + trailer}
 
 

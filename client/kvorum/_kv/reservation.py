@@ -1,4 +1,4 @@
-"""Reserve keys for a transaction that keeps conflicting, so that its next attempt can commit.
+"""Reserve keys for a transaction or a read that keeps conflicting, so that it can complete.
 
 A leader keeps reservations in memory. While a reservation is in force, the leader rejects later
 transactions on the reserved keys as LOCKED. It also rejects other writes to those keys, for up to
@@ -16,8 +16,10 @@ from kvorum._core.results import VALIDATED
 from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX
-from kvorum_proto.command_pb2 import Query, TransactionPart
+from kvorum_proto.command_pb2 import Operation, Query, TransactionPart
+from kvorum_proto.levels import SHARED_INCREMENTS_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES, WRITE_DELAY_MS_MAX
+from kvorum_proto.wire.txns import is_unbounded_increment
 
 HOLD_SECONDS_MIN = 0.5
 HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
@@ -32,7 +34,8 @@ class Reservation:
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
         self._caller = caller
-        self._parts = _keys_only(parts)
+        self._shares_increments = caller.dispatcher.directory.level >= SHARED_INCREMENTS_LEVEL
+        self._parts = _keys_only(parts, self._shares_increments)
         self._requested: set[int] = set()
         self._granted: set[int] = set()
         self._created_at = asyncio.get_running_loop().time()
@@ -48,10 +51,10 @@ class Reservation:
         return age >= WRITE_DELAY_MS_MAX / 1000
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        return self._parts == _keys_only(parts)
+        return self._parts == _keys_only(parts, self._shares_increments)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        reads = _reads_of(_keys_only(parts))
+        reads = _reads_of(_keys_only(parts, self._shares_increments))
         return bool(reads) and reads == _reads_of(self._parts)
 
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
@@ -145,7 +148,9 @@ def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
     return [read for part in parts.values() for read in (*part.reads, *part.scans)]
 
 
-def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
+def _keys_only(
+    parts: Mapping[int, TransactionPart], shares_increments: bool
+) -> dict[int, TransactionPart]:
     """Return a copy of `parts` without values and revisions, ordered by group."""
     stripped = {}
     for group, part in sorted(parts.items()):
@@ -158,9 +163,16 @@ def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPar
                 keys.scans.add(key=scan.key, range_end=scan.range_end)
         # Shared appends to a queue do not conflict, and a reservation would block all the others.
         writes = [one for one in part.writes if not (part.shares_appends and one.put.sequential)]
-        written = (getattr(write, write.WhichOneof("operation") or "") for write in writes)
-        for key in sorted(write.key for write in written):
-            keys.writes.add().delete.key = key  # only the key matters, not the kind of write
+        for write in sorted(writes, key=_key_of):
+            if shares_increments and is_unbounded_increment(write):
+                keys.writes.add().increment.key = _key_of(write)
+            else:
+                keys.writes.add().delete.key = _key_of(write)  # any exclusive write would do
         if keys.ByteSize():
             stripped[group] = keys
     return stripped
+
+
+def _key_of(write: Operation) -> bytes:
+    key: bytes = getattr(write, write.WhichOneof("operation") or "").key
+    return key

@@ -1,0 +1,129 @@
+"""Reads across partitions beside shared increments, at past times, and during failures."""
+
+import asyncio
+import itertools
+import random
+
+import pytest
+
+from kvorum import Locked, Unavailable
+from kvorum._archive.state import archived_state
+from kvorum_proto.text.times import from_microseconds
+from tests.archive_model.contents import contents_of
+from tests.archive_model.history import merged
+from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client
+from tests.simulator.scenarios.test_restored_queues import archive
+from tests.simulator.world.scheduler import MILLISECOND, SECOND
+
+KEYS = [f"bank/{number}" for number in range(4)]
+
+
+async def pay(kv, chance, protocol="2pc"):
+    source, target = chance.sample(KEYS, 2)
+    amount = chance.randrange(1, 10**6)
+
+    async def move(t):
+        t.increment(source, -amount)
+        t.increment(target, amount)
+
+    await kv.run_transaction(move, protocol=protocol)
+
+
+def test_past_states_have_whole_transactions_beside_shared_increments(tmp_path):
+    async def program(site):
+        async def work(seed):
+            chance = random.Random(seed)
+            for _ in range(15):
+                await pay(site.kv, chance, chance.choice(("2pc", "3pc")))
+
+        await site.kv.put_many(dict.fromkeys(KEYS, "0"))
+        await asyncio.sleep(3)
+        site.set_jitter(0.003)
+        start_us = site.now_us
+        await asyncio.gather(*map(work, range(6)))
+        times = range(start_us, site.now_us, (site.now_us - start_us) // 30)
+        states = set()
+        for time_us in times:
+            items = site.kv.scan(prefix="bank/", revision=from_microseconds(time_us))
+            states.add(tuple([int(item.value) async for item in items]))
+        assert {sum(state) for state in states} == {0}
+        assert len(states) > 10, "each state must end near its time"
+        return times
+
+    location, times = archive(tmp_path / "archive", program)
+    states = set()
+    for time_us in times:
+        with archived_state(location, from_microseconds(time_us), lambda _: None) as state:
+            items = merged(contents_of(state.file)[0])
+        states.add(tuple(int(value) for value, *_ in items.values()))
+    assert {sum(state) for state in states} == {0}
+    assert len(states) > 10, "each state must end near its time"
+
+
+def test_steady_shared_increments_starve_no_other_request():
+    async def program(kv):
+        async def work(seed):
+            chance = random.Random(seed)
+            while True:
+                await pay(kv, chance)
+
+        workers = [asyncio.create_task(work(seed)) for seed in range(16)]
+        await asyncio.sleep(0.1)
+        for key in KEYS:
+            assert await kv.get(key, timeout=0.5)
+            await kv.increment(key, 0, timeout=0.5)
+        assert sum([int(item.value) async for item in kv.scan(prefix="bank/", timeout=0.5)]) == 0
+        for worker in workers:
+            worker.cancel()
+        await asyncio.wait(workers)
+
+    run_client(program)
+
+
+def test_scan_reports_a_transaction_in_doubt_at_its_deadline():
+    errors = []
+
+    async def commit(process):
+        async with process.client() as kv, kv.transaction() as t:
+            for key in KEYS:
+                t.increment(key)
+
+    async def scan(process):
+        async with process.client() as kv:
+            try:
+                await kv.count(prefix="bank/", timeout=0.5)
+            except Locked as error:
+                errors.append(error)
+            values = {item.value async for item in kv.scan(prefix="bank/", timeout=60)}
+            assert len(values) <= 1
+
+    with quiet_cluster(partitions=4) as setup:
+        for milliseconds in itertools.count(1):
+            victim = setup.enter(commit)
+            victim.start()
+            setup.scheduler.run(until=setup.scheduler.now + milliseconds * MILLISECOND)
+            if victim.has_ended:
+                break
+            victim.kill()
+            setup.enter(scan).start()
+            setup.finish()
+    assert errors
+
+
+def test_scan_reports_a_dead_partition_at_its_deadline():
+    async def scan(process):
+        async with process.client() as kv:
+            await kv.count()
+            await asyncio.sleep(2)
+            started = asyncio.get_running_loop().time()
+            with pytest.raises((Unavailable, TimeoutError)):
+                await kv.snapshot(timeout=1)
+            assert asyncio.get_running_loop().time() - started < 1.1
+
+    with quiet_cluster(nodes=4, partitions=4, replicas=1) as setup:
+        setup.enter(scan).start()
+        setup.scheduler.run(until=setup.scheduler.now + SECOND)
+        node = setup.cluster.holders(setup.cluster.key_groups[-1])[0]
+        node.crash(power_loss=False)
+        setup.scheduler.run(until=setup.scheduler.now + 5 * SECOND)
+        node.start()
