@@ -7,6 +7,7 @@
     python -m bench fences         CPU time of writes in a lock's block, relative to plain writes
     python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
     python -m bench idle           writes per plain and delayed job, with --clients idle workers
+    python -m bench partitions     shared counters, scans and transfers on four partitions
     python -m bench scaling        the estimated capacity of nine nodes, relative to three
     python -m bench transactions   transactions on 1, 2 and 4 partitions, relative to puts
     python -m bench options        TLS, the gRPC transport, partitions, Multi-Paxos, write quorums
@@ -48,6 +49,7 @@ from bench import (
     large,
     library,
     moving_window,
+    partitions,
     queues,
     ratios,
     recipes,
@@ -67,6 +69,7 @@ ROWS = {
     "client": library.CLIENT_ROWS,
     "recipes": recipes.ROWS,
     "queues": queues.ROWS,
+    "partitions": partitions.ROWS,
     "options": library.OPTION_ROWS,
     "revisions": revisions.ROWS,
     "python": etcd_api.GO_ROWS,
@@ -85,6 +88,7 @@ BENCHMARKS = {
     "client": library,
     "recipes": recipes,
     "queues": queues,
+    "partitions": partitions,
     "options": library,
     "revisions": revisions,
     "python": etcd_api,
@@ -195,6 +199,8 @@ async def _compare(options: argparse.Namespace, directory: Path) -> list[ratios.
             comparisons = await recipes.measure(*common, options.against, _log)
         case "queues":
             comparisons = await queues.measure(*common, options.baseline, _log)
+        case "partitions":
+            comparisons = await partitions.measure(*common, options.baseline, _log)
         case "options":
             comparisons = await library.against_defaults(*common, _log)
         case "python":
@@ -273,7 +279,7 @@ def _parser() -> argparse.ArgumentParser:
         "--baseline",
         type=_baseline,
         metavar="DIR",
-        help="installed packages, for revisions, queues, idle, bulk, bursts and storage",
+        help="installed packages, for the benchmarks that compare with another revision",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
     add("--clients", type=int, help="for availability and idle (default: depends on the row)")

@@ -11,23 +11,18 @@ The rows are:
     pipeline     forward each job to another partition, relative to two queues in one partition
 """
 
-import asyncio
 import contextlib
-import os
-import sys
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
 
 from bench import ratios
-from bench.load import Measurement
 from bench.ratios import Comparison, Row, Run, Settings
-from bench.systems import ROOT, KvorumSystem, baseline_packages
+from bench.systems import baseline_packages, run_load, started_kvorum
 from kvorum import AsyncClient, Queue
 from kvorum_proto.wire.queue_keys import digits_of
-from tests.kit.cluster import Cluster, python_path
 
 ROWS = (
     Row("job-1", "plain", 1, "baseline"),
@@ -59,21 +54,27 @@ async def measure(
     """
     comparisons = []
     async with contextlib.AsyncExitStack() as stack:
-        system = await stack.enter_async_context(_started(directory / "current", None))
+        system = await stack.enter_async_context(
+            started_kvorum(directory / "current", partitions=4)
+        )
         kv = await stack.enter_async_context(system.cluster.client(timeout=TIMEOUT_SECONDS))
         old = None
         if baseline is not None:
             packages = baseline_packages(baseline, directory)
-            old = await stack.enter_async_context(_started(directory / "baseline", packages))
+            old = await stack.enter_async_context(
+                started_kvorum(directory / "baseline", packages, partitions=4)
+            )
         for row in rows:
-            run = partial(_run, settings, row)
+            run = partial(run_load, "bench.queue_load", settings, row)
             sides: tuple[Run, Run]
             if row.setup == "baseline":
                 if old is None:
                     log(f"skipping {row.name}: it needs --baseline")
                     continue
                 old_row = replace(row, operation="work") if row.operation == "groups" else row
-                old_run = partial(_run, settings, old_row, old, old_row.operation)
+                old_run = partial(
+                    run_load, "bench.queue_load", settings, old_row, old, old_row.operation
+                )
                 sides = partial(run, system, row.operation), old_run
             elif row.setup == "shorter group":
                 for name, jobs in (
@@ -97,30 +98,6 @@ async def measure(
             log(ratios.row(result))
             comparisons.append(result)
     return comparisons
-
-
-@contextlib.asynccontextmanager
-async def _started(directory: Path, modules: Path | None) -> AsyncIterator[KvorumSystem]:
-    directory.mkdir()
-    system = KvorumSystem(Cluster(directory, options=("--partitions", "4")), modules)
-    try:
-        await system.start()
-        yield system
-    finally:
-        system.end()
-
-
-async def _run(settings: Settings, row: Row, system: KvorumSystem, *queues: str) -> Measurement:
-    job = settings.job(row, system.processes).line().decode()
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "bench.queue_load", system.cluster.endpoints, job, *queues),
-        stdout=asyncio.subprocess.PIPE,
-        cwd=ROOT,
-        env=os.environ | {"PYTHONPATH": python_path(system.modules)},
-    )
-    line, _ = await process.communicate()
-    assert line, "the client exited; see its error above"
-    return Measurement.of(line)
 
 
 async def _fill(kv: AsyncClient, queue: Queue, jobs: int) -> None:

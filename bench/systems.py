@@ -5,13 +5,15 @@ is in ``etcd_nodes``. The caller removes the data directory.
 """
 
 import asyncio
+import contextlib
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
 from bench.load import Job, Measurement
+from bench.ratios import Row, Settings
 from tests.kit.cluster import Cluster, NodeProcess, eventually, python_path
 from tests.kit.guarded import GuardedCluster
 
@@ -176,3 +178,33 @@ class Testbed:
             await client.end()
         for system in self.systems:
             system.end()
+
+
+@contextlib.asynccontextmanager
+async def started_kvorum(
+    directory: Path, modules: Path | None = None, *, partitions: int
+) -> AsyncIterator[KvorumSystem]:
+    """Run three nodes in the new `directory`, from `modules` if that is given."""
+    directory.mkdir()
+    system = KvorumSystem(Cluster(directory, options=("--partitions", str(partitions))), modules)
+    try:
+        await system.start()
+        yield system
+    finally:
+        system.end()
+
+
+async def run_load(
+    module: str, settings: Settings, row: Row, system: KvorumSystem, *arguments: str
+) -> Measurement:
+    """Run one round of the load generator `module`, with the client library of `system`."""
+    job = settings.job(row, system.processes).line().decode()
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", module, system.cluster.endpoints, job, *arguments),
+        stdout=asyncio.subprocess.PIPE,
+        cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": python_path(system.modules)},
+    )
+    line, _ = await process.communicate()
+    assert line, "the client exited; see its error above"
+    return Measurement.of(line)
