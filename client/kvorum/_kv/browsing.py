@@ -101,11 +101,14 @@ class Listing:
     async def pages(
         self, query: Query, last: bytes, limit: int
     ) -> AsyncIterator[Iterable[LevelEntry]]:
-        """Yield pages of the entries after the key `last`. A `limit` of 0 means no limit."""
+        """Yield pages of the entries after the key `last`. A `limit` of 0 means no limit.
+
+        A `query` that is stale or ignores locks reads each group independently.
+        """
         key, range_end = query.range.key, query.range.range_end
         timeline = await Timeline.of(self._caller, key, range_end, self._timeout, "list_level")
         groups = timeline.groups
-        if len(groups) > 1 and query.consistency != Query.STALE:
+        if len(groups) > 1 and query.consistency != Query.STALE and not query.range.ignores_locks:
             self._cut = await present_revisions(timeline)
         query.range.key = max(query.range.key, last)  # the loop below skips `last` itself
         count = 0

@@ -111,6 +111,28 @@ async def test_limit_of_the_list_of_queues_keeps_the_first_names(tmp_path):
         assert [queue.name for queue in await kv.queues(limit=2)] == [b"a", b"b"]
 
 
+async def test_prefix_role_lists_its_queues_in_busy_partitions(tmp_path):
+    async with (
+        guarded_cluster(tmp_path, 1, options=["--partitions", "4"]) as cluster,
+        cluster.client_of("team") as team,
+        cluster.client() as root,
+    ):
+
+        async def write():
+            while True:
+                await root.put_many(dict.fromkeys("abcdefgh", ""))
+
+        for name in ("secret", "team/mail"):
+            await root.queue(name).put("job")
+        writer = asyncio.create_task(write())
+        try:
+            for _ in range(30):
+                assert [queue.name for queue in await team.queues()] == [b"team/mail"]
+        finally:
+            writer.cancel()
+            await asyncio.wait([writer])
+
+
 async def test_listings_and_metrics_have_only_the_queues_that_the_user_may_read(tmp_path):
     port = free_ports(1)[0]
     options = ("--http-listen", f"127.0.0.1:{port}", "--queue-metrics-users", "a, members")
