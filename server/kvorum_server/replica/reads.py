@@ -387,6 +387,10 @@ class ReadQueue:
                 if outcome.HasField("history"):
                     _name_authors(outcome.history, responses.outbox.name_of)
                 self._finish(connection, request, read, outcome, responses)
+                if query.HasField("reserve") and not query.reserve.hold_ms:
+                    # A reader releases its reservation without a log entry, so no other event
+                    # would retry the next reservations before a tick.
+                    self.retry_blocked()
             else:
                 read.scan = outcome
                 self._open[connection] = self._open.get(connection, 0) + 1

@@ -80,6 +80,29 @@ def test_steady_shared_increments_starve_no_other_request():
     run_client(program)
 
 
+def test_transactions_resume_as_soon_as_a_reader_releases_its_range():
+    async def program(kv):
+        committed = asyncio.Event()
+
+        async def work(seed):
+            chance = random.Random(seed)
+            while True:
+                await pay(kv, chance)
+                committed.set()
+
+        workers = [asyncio.create_task(work(seed)) for seed in range(6)]
+        for _ in range(10):
+            await kv.count(prefix="bank/")
+            committed.clear()
+            await asyncio.wait_for(committed.wait(), 0.03)  # virtual time, well below a tick
+            await asyncio.sleep(0.02)
+        for worker in workers:
+            worker.cancel()
+        await asyncio.wait(workers)
+
+    run_client(program)
+
+
 def test_scan_reports_a_transaction_in_doubt_at_its_deadline():
     errors = []
 
