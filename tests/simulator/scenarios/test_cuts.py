@@ -18,8 +18,8 @@ from tests.simulator.world.scheduler import MILLISECOND, SECOND
 KEYS = [f"bank/{number}" for number in range(4)]
 
 
-async def pay(kv, chance, protocol="2pc"):
-    source, target = chance.sample(KEYS, 2)
+async def pay(kv, chance, protocol="2pc", keys=KEYS):
+    source, target = chance.sample(keys, 2)
     amount = chance.randrange(1, 10**6)
 
     async def move(t):
@@ -76,6 +76,33 @@ def test_steady_shared_increments_starve_no_other_request():
         for worker in workers:
             worker.cancel()
         await asyncio.wait(workers)
+
+    run_client(program)
+
+
+@pytest.mark.parametrize("plain_group", [1, 4])
+def test_scan_checks_every_changed_partition_for_transactions(plain_group):
+    async def program(kv):
+        keys = [f"bank/{number}" for number in range(30)]
+        groups = {key: (await kv.partition_of(key)).group for key in keys}
+        plain = next(key for key, group in groups.items() if group == plain_group)
+        accounts = [key for key, group in groups.items() if group != plain_group]
+
+        async def put():
+            while True:
+                await kv.put(plain, "0")
+
+        async def work(seed):
+            chance = random.Random(seed)
+            while True:
+                await pay(kv, chance, keys=accounts)
+
+        tasks = [asyncio.create_task(one) for one in (put(), put(), put(), *map(work, range(4)))]
+        for _ in range(40):
+            assert sum([int(item.value) async for item in kv.scan(prefix="bank/")]) == 0
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
 
     run_client(program)
 

@@ -44,6 +44,11 @@ def test_increments_commit_in_any_order_and_survive_a_restart(harness):
     assert [one.details.addend for one in changes(harness)[:2]] == [20, -300]
 
 
+def test_retried_get_waits_for_newer_increments_too(harness):
+    harness.do(prepare(add(1)))
+    assert harness.read(Query(get=Get(key=b"sum"), asked_at=1)).error.code == LOCKED
+
+
 def test_shared_lock_excludes_every_other_use(harness):
     harness.do(prepare(add(1)))
     reads = TransactionPart(reads=[KeyRead(key=b"sum", mod_revision=2)])
