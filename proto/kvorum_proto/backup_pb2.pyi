@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class BackupHeader(_message.Message):
-    __slots__ = ("cluster_id", "created_ms", "partitions", "level", "protocol", "settings", "version", "users", "omitted")
+    __slots__ = ("cluster_id", "created_ms", "partitions", "level", "protocol", "settings", "version", "users", "omitted", "replicas", "is_final")
     class SettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +24,8 @@ class BackupHeader(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     OMITTED_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     created_ms: int
     partitions: int
@@ -33,7 +35,9 @@ class BackupHeader(_message.Message):
     version: str
     users: BackupUsers
     omitted: BackupOmissions
-    def __init__(self, cluster_id: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., partitions: _Optional[int] = ..., level: _Optional[int] = ..., protocol: _Optional[str] = ..., settings: _Optional[_Mapping[str, int]] = ..., version: _Optional[str] = ..., users: _Optional[_Union[BackupUsers, _Mapping]] = ..., omitted: _Optional[_Union[BackupOmissions, _Mapping]] = ...) -> None: ...
+    replicas: int
+    is_final: bool
+    def __init__(self, cluster_id: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., partitions: _Optional[int] = ..., level: _Optional[int] = ..., protocol: _Optional[str] = ..., settings: _Optional[_Mapping[str, int]] = ..., version: _Optional[str] = ..., users: _Optional[_Union[BackupUsers, _Mapping]] = ..., omitted: _Optional[_Union[BackupOmissions, _Mapping]] = ..., replicas: _Optional[int] = ..., is_final: bool = ...) -> None: ...
 
 class BackupOmissions(_message.Message):
     __slots__ = ("groups",)

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PeerHello(_message.Message):
-    __slots__ = ("wire_version_min", "wire_version_max", "cluster_id", "identity", "boot", "supported_level", "name", "initial_cluster_hash", "fresh", "process", "address", "joining", "log_end", "recovered_end", "zone", "weight", "choices", "expected_peer", "keeps_stream", "removal", "initial_level", "accepts_plaintext", "committed")
+    __slots__ = ("wire_version_min", "wire_version_max", "cluster_id", "identity", "boot", "supported_level", "name", "initial_cluster_hash", "fresh", "process", "address", "joining", "log_end", "recovered_end", "zone", "weight", "choices", "expected_peer", "keeps_stream", "removal", "initial_level", "accepts_plaintext", "committed", "restored")
     class ChoicesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,7 @@ class PeerHello(_message.Message):
     INITIAL_LEVEL_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_PLAINTEXT_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
     wire_version_min: int
     wire_version_max: int
     cluster_id: bytes
@@ -61,7 +62,8 @@ class PeerHello(_message.Message):
     initial_level: int
     accepts_plaintext: bool
     committed: _containers.RepeatedCompositeFieldContainer[CommittedEntry]
-    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: bool = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: bool = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: bool = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ...) -> None: ...
+    restored: bool
+    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: bool = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: bool = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: bool = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., restored: bool = ...) -> None: ...
 
 class CommittedEntry(_message.Message):
     __slots__ = ("group", "index", "term", "stamp")
@@ -84,7 +86,7 @@ class LogPosition(_message.Message):
     def __init__(self, segment: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class Bootstrap(_message.Message):
-    __slots__ = ("cluster_id", "members", "partitions", "replicas", "protocol", "initial_cluster_hash", "settings", "recovered_from", "write_quorum", "users", "level")
+    __slots__ = ("cluster_id", "members", "partitions", "replicas", "protocol", "initial_cluster_hash", "settings", "recovered_from", "write_quorum", "users", "level", "restored_on")
     class SettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -103,6 +105,7 @@ class Bootstrap(_message.Message):
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_ON_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     members: _containers.RepeatedCompositeFieldContainer[InitialMember]
     partitions: int
@@ -114,7 +117,20 @@ class Bootstrap(_message.Message):
     write_quorum: int
     users: _backup_pb2.BackupUsers
     level: int
-    def __init__(self, cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[InitialMember, _Mapping]]] = ..., partitions: _Optional[int] = ..., replicas: _Optional[int] = ..., protocol: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., settings: _Optional[_Mapping[str, int]] = ..., recovered_from: _Optional[bytes] = ..., write_quorum: _Optional[int] = ..., users: _Optional[_Union[_backup_pb2.BackupUsers, _Mapping]] = ..., level: _Optional[int] = ...) -> None: ...
+    restored_on: int
+    def __init__(self, cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[InitialMember, _Mapping]]] = ..., partitions: _Optional[int] = ..., replicas: _Optional[int] = ..., protocol: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., settings: _Optional[_Mapping[str, int]] = ..., recovered_from: _Optional[bytes] = ..., write_quorum: _Optional[int] = ..., users: _Optional[_Union[_backup_pb2.BackupUsers, _Mapping]] = ..., level: _Optional[int] = ..., restored_on: _Optional[int] = ...) -> None: ...
+
+class PendingRestore(_message.Message):
+    __slots__ = ("bootstrap", "ends", "is_complete", "old_directory")
+    BOOTSTRAP_FIELD_NUMBER: _ClassVar[int]
+    ENDS_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    OLD_DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    bootstrap: Bootstrap
+    ends: _containers.RepeatedCompositeFieldContainer[CommittedEntry]
+    is_complete: bool
+    old_directory: str
+    def __init__(self, bootstrap: _Optional[_Union[Bootstrap, _Mapping]] = ..., ends: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., is_complete: bool = ..., old_directory: _Optional[str] = ...) -> None: ...
 
 class InitialMember(_message.Message):
     __slots__ = ("identity", "name", "address", "zone", "weight")

@@ -110,6 +110,14 @@ def load(
     return config
 
 
+def options_in(file: Path) -> dict[str, Any]:
+    """Return the options in the TOML `file`. Other sources may complete them, so they are validated
+    only separately.
+    """
+    given = _from_file(_RawValue("--config", file))
+    return {name: _convert(name, entry) for name, entry in given.items()}
+
+
 def flag_of(name: str) -> str:
     return "--" + name.replace("_", "-")
 
@@ -334,6 +342,7 @@ def _parser() -> argparse.ArgumentParser:
 
             Tools for the data directory of a stopped node (each has its own --help):
               kvorum-server verify   check the directory without changing it
+              kvorum-server reset    move the data aside, to receive that of a restored node
               kvorum-server recover  skip an entry, or create a new cluster from one node
               kvorum-server restore  create the directory from a backup
               kvorum-server token    create a token when all credentials are lost"""),

@@ -1,254 +1,307 @@
-"""Create data directories for ``kvorum backup restore``, one subprocess per node.
-
-The CLI knows the layout of a local cluster (``local.cluster``). Only ``kvorum-server restore``
-knows the contents of a data directory, and it creates one atomically. The list of nodes,
-``cluster.json``, is written last, so ``kvorum up`` rejects an incomplete restore. If one directory
-fails, the earlier ones are removed.
-
-The subprocess reports progress and its final result as JSON lines, and an error or warning as one
-line on standard error.
-
-The subprocess runs in a new POSIX session, so Ctrl-C in the terminal does not reach it. The CLI
-sends it SIGTERM instead. A subprocess that received both signals could be interrupted by the second
-during its cleanup.
-"""
+"""``kvorum backup restore``: its options and its report."""
 
 from __future__ import annotations
 
-import contextlib
-import json
-import os
-import secrets
-import shutil
-import subprocess
-import sys
-import time
-from collections.abc import Callable
-from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import BinaryIO
 
-from kvorum_cli.commands.progress import Show
-from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.input_files import input_name
-from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, require_server
-from kvorum_proto.backup_pb2 import BackupHeader
-from kvorum_proto.files.git_ignore import is_unused, make_ignored, remove_if_unused
-from kvorum_proto.wire.backup_file import BackupError, BackupReader
+import click
 
-USAGE_CODE = 2
-REFUSED_CODE = 1
-"""The exit code of ``kvorum-server restore`` when it cannot restore the backup."""
-SERVER_PREFIX = "kvorum-server: "
+from kvorum import ArchiveError
+from kvorum_cli.commands.access_changes import AccessChanges, access_changes
+from kvorum_cli.commands.backup_text import BACKUP_FILE, items_text, revisions_text
+from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.commands.restore_process import (
+    Options,
+    Restored,
+    check_empty,
+    configured_directory,
+    restore_for_all,
+    restore_here,
+    restore_one,
+)
+from kvorum_cli.commands.restore_source import from_archive, from_file, warn
+from kvorum_cli.internals.archive import ArchivedState
+from kvorum_cli.settings import (
+    Command,
+    Number,
+    UserPath,
+    settings,
+)
+from kvorum_cli.signals import exiting_on_termination
+from kvorum_cli.views.output import (
+    counted,
+    write_json,
+    write_line,
+    write_note,
+    write_stderr,
+)
+from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
+from kvorum_proto.text.quoting import as_typed
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
-    """The options for every node. None selects the default of ``kvorum-server restore``."""
-
-    file: Path
-    stream: BinaryIO | None = None
-    """The backup as a seekable stream, if `file` is an archive or inaccessible to a subprocess."""
-    partitions: int | None = None
-    replicas: int | None = None
-    revision_bump: int | None = None
-    revision_min: int | None = None
-    revision_above: int = 0
-    """The default of `revision_min` exceeds this revision, even if the clock is behind."""
-    write_quorum: int | None = None
-    initial_level: int | None = None
-    without_users: bool = False
-    limits: tuple[str, ...] = ()
-    """The cluster limits to raise, each as NAME=VALUE."""
-
-    @property
-    def size_bytes(self) -> int:
-        return os.stat(self.stream.fileno() if self.stream else self.file).st_size
-
-
-@dataclass(frozen=True, slots=True)
-class Restored:
-    """The result of a restore. `revisions` maps each group to its revision."""
-
-    names: tuple[str, ...]
-    cluster_id: str
-    items: int
-    revisions: dict[int, int]
-    file_items: int
-    """The number of items in the whole file; a node may hold only some partitions."""
-    warnings: tuple[str, ...]
+NODES_MAX = 15
+REVISION_BUMP_MAX = 1 << 48
+REVISION_MIN_MAX = 1 << 52
 
 
-def restore_one(
-    options: Options, data: Path, name: str, initial_cluster: str, token: str, show: Show
-) -> Restored:
-    """Restore one node of a multi-machine cluster. Raise Stop on failure."""
-    require_server()
-    size_bytes = options.size_bytes
-    return _run(
-        options,
-        data,
-        name,
-        initial_cluster,
-        token,
-        lambda read_bytes: show(name, read_bytes, size_bytes),
+@click.command(
+    "restore",
+    cls=Command,
+    examples="""
+    kvorum backup restore nightly.kvb --data ./new && kvorum up --data ./new
+    kvorum backup restore s3://backups/prod --to 'yesterday 17:00' --data ./new --nodes 3
+    kvorum backup restore nightly.kvb --config /etc/kvorum/kvorum.toml
+    """,
+)
+@click.argument("file", type=BACKUP_FILE)
+@click.option(
+    "--config",
+    type=UserPath(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Configuration of this machine's node, which then sends the data to the others.",
+)
+@click.option(
+    "--data",
+    type=UserPath(file_okay=False, path_type=Path),
+    metavar="DIRECTORY",
+    help="New directory of a local cluster; with --config, the node's directory.",
+)
+@click.option("--to", metavar="TIME", help="With an archive: the time to restore. [the latest]")
+@click.option(
+    "--nodes", type=Number(1, NODES_MAX), metavar="N", help="Number of local nodes, for 'up'. [1]"
+)
+@click.option(
+    "--base-port", type=Number(1, 65_535), metavar="PORT", help="Port of the first node. [7400]"
+)
+@click.option("--name", metavar="NAME", help="Restore only the partitions of this node.")
+@click.option(
+    "--initial-cluster",
+    metavar="NAME=HOST:PORT,...",
+    help="Nodes of the new cluster. [with --config: the old members]",
+)
+@click.option("--token", metavar="TEXT", help="With --name: ID of this restore.")
+@click.option(
+    "--partitions", type=Number(1), metavar="N", help="Number of partitions. [as in the backup]"
+)
+@click.option(
+    "--accept-loss", is_flag=True, help="Change the partitions although the backup is not final."
+)
+@click.option(
+    "--replicas",
+    type=Number(1),
+    metavar="N",
+    help=f"Replicas of each partition. [with --config: as before; or {REPLICAS_DEFAULT_HELP}]",
+)
+@click.option(
+    "--write-quorum",
+    type=Number(0),
+    metavar="N",
+    help="With paxos: replicas that must store a write before it is acknowledged. [a majority]",
+)
+@click.option(
+    "--revision-bump",
+    type=Number(1, REVISION_BUMP_MAX),
+    metavar="N",
+    help="Amount to add to the revisions. [1000000000]",
+)
+@click.option(
+    "--revision-min",
+    type=Number(1, REVISION_MIN_MAX),
+    metavar="N",
+    help="Minimum initial revision. [microseconds since 1970]",
+)
+@click.option(
+    "--initial-level",
+    type=Number(0),
+    metavar="N",
+    help="Feature level, if not below the backup's. [KVORUM_INITIAL_LEVEL, or the highest]",
+)
+@click.option(
+    "--without-users",
+    is_flag=True,
+    help="Omit users and roles, so that the new cluster accepts every client.",
+)
+@click.option(
+    "--limit",
+    "limits",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Raise a cluster limit; repeatable.",
+)
+def restore(
+    file: Path | str,
+    config: Path | None,
+    data: Path | None,
+    to: str | None,
+    nodes: int | None,
+    base_port: int | None,
+    name: str | None,
+    initial_cluster: str | None,
+    token: str | None,
+    partitions: int | None,
+    accept_loss: bool,
+    replicas: int | None,
+    write_quorum: int | None,
+    initial_level: int | None,
+    without_users: bool,
+    limits: tuple[str, ...],
+    revision_bump: int | None,
+    revision_min: int | None,
+) -> None:
+    """Create a new cluster from FILE.
+
+    FILE may be '-' for standard input, or an archive of 'backup follow'. The new cluster gets a new
+    ID, and its revisions and fencing tokens exceed all earlier ones.
+
+    With --config, run the command on one stopped node, whose old data is moved aside. Run
+    'kvorum-server reset' on the other nodes, and start all of them in any order.
+
+    With only --data, all nodes are created on this machine, for 'kvorum up'.
+
+    With --name, each machine loads its own partitions, which avoids their transfer. All machines
+    then need the same FILE, --initial-cluster, --token and --revision-min.
+    """
+    _check_target(config, data, (name, initial_cluster, token), is_local=bool(nodes or base_port))
+    if name and revision_min is None:
+        raise click.UsageError(
+            "two restores would issue the same fencing tokens; restore on one machine with "
+            "--config, or give all machines the output of one 'date +%s%6N' as --revision-min"
+        )
+    options = Options(
+        file=Path(file),
+        partitions=partitions,
+        accepts_loss=accept_loss,
+        replicas=replicas,
+        revision_bump=revision_bump,
+        revision_min=revision_min,
+        write_quorum=write_quorum,
+        initial_level=initial_level,
+        without_users=without_users,
+        limits=limits,
     )
+    directory = data or configured_directory(config)
+    if config is None:
+        check_empty(directory)
+    if isinstance(file, str):
+        source = from_archive(options, file, to, directory, is_shared=bool(name))
+    elif to is None:
+        source = from_file(options, directory)
+    else:
+        raise click.UsageError(f"--to requires an archive, but {file} is a single backup")
+    with exiting_on_termination(), source as (options, state):
+        undone = _undone_changes(state, without_users) if state else None
+        with progress_bar("restoring") as show:
+            if config is not None:
+                restored = restore_for_all(options, config, directory, initial_cluster, show)
+                next_step = _steps_for_members(restored)
+            elif name and initial_cluster and token:
+                restored = restore_one(options, directory, name, initial_cluster, token, show)
+                next_step = ""
+            else:
+                restored = restore_here(options, directory, nodes or 1, base_port, show)
+                next_step = f"; 'kvorum up --data {as_typed(directory)}' starts it"
+    _report(restored, directory, state.time.isoformat() if state else "", undone, next_step)
 
 
-def restore_here(
-    options: Options, data: Path, nodes: int, base_port: int | None, show: Show
-) -> Restored:
-    """Restore a local cluster for ``kvorum up``. Raise Stop on failure."""
-    require_server()
-    header = _header(options)
-    manifest = ClusterOptions(
-        nodes=nodes,
-        base_port=base_port,
-        partitions=options.partitions or header.partitions,
-        replicas=options.replicas,
-        consensus=header.protocol,
-        write_quorum=options.write_quorum,
-    ).manifest()
-    options = replace(options, replicas=manifest.replicas)
-    starts_at_clock = options.revision_bump is None and options.revision_min is None
-    if starts_at_clock:
-        # No partition sustains a million writes per second. The time in microseconds therefore
-        # exceeds every revision that was issued after an earlier restore of the same file.
-        now_us = time.time_ns() // 1000
-        # If the archive has even higher revisions, start above them by the default of
-        # --revision-bump.
-        first = now_us if now_us > options.revision_above else options.revision_above + 10**9
-        options = replace(options, revision_min=first)
-    check_empty(data)
-    size_bytes = options.size_bytes
-    token = secrets.token_hex(16)
-    made: list[Path] = []
-    existed = data.exists()
-    with contextlib.suppress(OSError):  # the subprocess reports the problem
-        make_ignored(data, 0o700)
+def _steps_for_members(restored: Restored) -> str:
+    members = ", ".join(f"{name}={address}" for name, address in restored.members.items())
+    lines = ["", f"the new cluster has {members}, with {counted(restored.replicas, 'replica')}"]
+    if restored.old_data:
+        lines.append(f"the old data is in {' and '.join(restored.old_data)}")
+    if others := [name for name in restored.members if name not in restored.names]:
+        lines.append(
+            f"stop {', '.join(others)} and run 'kvorum-server reset --config FILE' there; then "
+            "start all nodes"
+        )
+    return "\n".join(lines)
+
+
+def _undone_changes(state: ArchivedState, without_users: bool) -> AccessChanges | None:
+    """Return the changes of access after `state`. Warn and return None if they are unreadable."""
     try:
-        for number, node in enumerate(manifest.nodes):
-            before = number * size_bytes
-            made.append(data / node.name)
-            restored = _run(
-                options,
-                data / node.name,
-                node.name,
-                manifest.initial_cluster,
-                token,
-                lambda read_bytes, before=before, name=node.name: show(  # type: ignore[misc]
-                    name, before + read_bytes, size_bytes * nodes
-                ),
-            )
-        LocalCluster(data, manifest).record()
-    except BaseException as error:
-        if isinstance(error, Stop):
-            # A failed subprocess leaves no directory. If the path exists, another command created
-            # it.
-            made.pop()
-        for directory in made:
-            shutil.rmtree(directory, ignore_errors=True)
-        if not existed:
-            remove_if_unused(data)
-        raise
-    names = tuple(node.name for node in manifest.nodes)
-    # Omit the server's warning about reused fencing tokens if the first revision came from the
-    # clock, because every later restore then starts at a higher revision.
-    warnings = tuple(
-        warning
-        for warning in restored.warnings
-        if not (starts_at_clock and "--revision-min" in warning)
+        latest = state.latest_users(warn)
+    except ArchiveError as error:
+        warn(
+            "later revocations and changes of users cannot be listed, so repeat them from your "
+            f"audit log: {error}"
+        )
+        return None
+    return access_changes(state.users(), latest, without_users=without_users)
+
+
+def _report_undone(undone: AccessChanges) -> None:
+    withdrawn = (
+        "warning: the restored cluster allows access that was withdrawn later; to withdraw it "
+        "again, run these commands before clients can connect:"
     )
-    return replace(restored, names=names, items=restored.file_items, warnings=warnings)
-
-
-def check_empty(data: Path) -> None:
-    if data.exists() and not is_unused(data):
-        raise Stop(Exit.REFUSED, f"{data} is not empty; choose another --data")
-
-
-def _header(options: Options) -> BackupHeader:
-    file = options.file
-    stream = options.stream
-    try:
-        with contextlib.nullcontext(stream) if stream else file.open("rb") as opened:
-            return BackupReader(opened, input_name(file)).header
-    except BackupError as error:
-        raise Stop(Exit.REFUSED, str(error)) from None
-
-
-def _run(
-    options: Options,
-    data: Path,
-    name: str,
-    initial_cluster: str,
-    token: str,
-    progress: Callable[[int], None],
-) -> Restored:
-    """Run ``kvorum-server restore`` for one directory. Raise Stop on failure."""
-    command = [sys.executable, "-P", "-m", "kvorum_server", "restore"]
-    command += ["--data", str(data.absolute()), "--name", name]
-    command += ["--initial-cluster", initial_cluster, f"--token={token}"]
-    if options.partitions is not None:
-        command += ["--partitions", str(options.partitions)]
-    if options.replicas is not None:
-        command += ["--replicas", str(options.replicas)]
-    if options.revision_bump is not None:
-        command += ["--revision-bump", str(options.revision_bump)]
-    if options.revision_min is not None:
-        command += ["--revision-min", str(options.revision_min)]
-    if options.write_quorum is not None:
-        command += ["--write-quorum", str(options.write_quorum)]
-    if options.initial_level is not None:
-        command += ["--initial-level", str(options.initial_level)]
-    if options.without_users:
-        command.append("--without-users")
-    command += [f"--limit={limit}" for limit in options.limits]
-    command += ["--", "-" if options.stream else str(options.file.absolute())]
-    last: dict[str, object] = {}
-    with subprocess.Popen(
-        command,
-        stdin=options.stream or subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        start_new_session=True,
-    ) as child:
-        assert child.stdout is not None, "stdout is a pipe"
-        assert child.stderr is not None, "stderr is a pipe"
-        try:
-            for line in child.stdout:
-                last = json.loads(line)
-                if "read_bytes" in last:
-                    progress(int(str(last["read_bytes"])))
-            stderr_text = child.stderr.read()
-        except BaseException:
-            child.terminate()
-            child.communicate()
-            raise
-    if child.returncode != 0:
-        raise _stop(child.returncode, stderr_text)
-    return _restored(name, last["restored"], stderr_text)
-
-
-def _stop(code: int, stderr_text: str) -> Stop:
-    """Convert a failure of ``kvorum-server restore``. Unexpected output is reported as a bug."""
-    line = stderr_text.strip().removeprefix(SERVER_PREFIX)
-    if code == USAGE_CODE:
-        return Stop(Exit.USAGE, line)
-    if code == REFUSED_CODE and "\n" not in line:
-        return Stop(Exit.REFUSED, line)
-    return Stop(Exit.BUG, f"kvorum-server restore exited with {code}: {line}")
-
-
-def _restored(name: str, result: object, stderr_text: str) -> Restored:
-    assert isinstance(result, dict), "the last line contains the result"
-    revisions = {int(group): int(revision) for group, revision in result["revisions"].items()}
-    items = int(result["items"])
-    file_items = int(result["file_items"])
-    warnings = tuple(
-        line.removeprefix(SERVER_PREFIX)
-        for line in stderr_text.splitlines()
-        if line.startswith(SERVER_PREFIX)
+    granted = (
+        "the restored cluster lacks access that was granted later; an intruder may have granted "
+        "it, so run only the commands that you trust:"
     )
-    return Restored((name,), str(result["cluster_id"]), items, revisions, file_items, warnings)
+    user = f", as the user {' or '.join(undone.administrators)}" if undone.administrators else ""
+    last = (
+        "warning: the restored cluster lacks later restrictions that affect administrators; run "
+        f"these commands last, before clients can connect{user}:"
+    )
+    for heading, commands in (
+        (withdrawn, undone.withdrawn),
+        (granted, undone.granted),
+        (last, undone.withdrawn_last),
+    ):
+        if commands:
+            write_note(heading)
+            write_stderr("".join(f"  {command}\n" for command in commands))
+
+
+def _json_undone(undone: AccessChanges) -> dict[str, list[str]]:
+    return {
+        "withdrawn": [*undone.withdrawn, *undone.withdrawn_last],
+        "granted": undone.granted,
+        "commands": [*undone.withdrawn, *undone.granted, *undone.withdrawn_last],
+    }
+
+
+def _report(
+    restored: Restored, data: Path, time: str, undone: AccessChanges | None, next_step: str
+) -> None:
+    if undone:
+        _report_undone(undone)
+    for warning in restored.warnings:
+        write_note(warning)
+    if settings().json:
+        write_json(
+            {
+                "data": str(data),
+                "nodes": list(restored.names),
+                "members": restored.members,
+                "old_data": list(restored.old_data),
+                "cluster_id": restored.cluster_id,
+                "items": restored.items,
+                "revisions": {str(group): number for group, number in restored.revisions.items()},
+                **({"time": time, "later_access": undone and _json_undone(undone)} if time else {}),
+            }
+        )
+        return
+    moment = f" of {time}" if time else ""
+    write_line(
+        f"restored {items_text(restored.items)}{moment} at "
+        f"{revisions_text(restored.revisions)} into {data} ({', '.join(restored.names)}){next_step}"
+    )
+
+
+def _check_target(
+    config: Path | None, data: Path | None, machine: tuple[str | None, ...], *, is_local: bool
+) -> None:
+    name, _, token = machine
+    if config is not None:
+        if name or token or is_local:
+            raise click.UsageError("--config excludes --name, --token, --nodes and --base-port")
+        return
+    if data is None:
+        raise click.UsageError("give a node's --config, or --data for a cluster on this machine")
+    if any(machine) and not all(machine):
+        raise click.UsageError("--name, --initial-cluster and --token must be given together")
+    if any(machine) and is_local:
+        raise click.UsageError(
+            "--nodes and --base-port apply only to a local cluster, but --name restores one node "
+            "of a cluster on several machines; omit --nodes and --base-port"
+        )

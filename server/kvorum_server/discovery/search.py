@@ -6,7 +6,6 @@ name. A node that already belongs to a cluster does not query DNS. See
 """
 
 import asyncio
-import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -21,7 +20,6 @@ from kvorum_server.initial_cluster import InitialCluster, discovery_name
 from kvorum_server.transport.node_tls import NodeDialler
 from kvorum_server.types import OperatorLog
 
-STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 RETRY_SECONDS = 1.0
 ANSWER_SECONDS_MAX = 2.0
 
@@ -45,26 +43,12 @@ class Found:
         return ",".join(self.members)
 
 
-async def find_cluster(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found | None:
-    """Wait until DNS discovery finds a cluster to join or create. Return None if the process
-    receives a stop signal first.
+async def find_cluster(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found:
+    """Wait until DNS discovery finds a cluster to join or create.
 
     Nodes and DNS records may appear in any order. The lookup is retried every second, and each new
     reason for waiting is logged once.
     """
-    loop = asyncio.get_running_loop()
-    searching = asyncio.ensure_future(_search(config, log, dialler))
-    for number in STOP_SIGNALS:
-        loop.add_signal_handler(number, searching.cancel)
-    try:
-        await asyncio.wait((searching,))
-    finally:
-        for number in STOP_SIGNALS:
-            loop.remove_signal_handler(number)
-    return None if searching.cancelled() else searching.result()
-
-
-async def _search(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found:
     last_reason = ""
     while True:
         try:

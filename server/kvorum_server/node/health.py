@@ -29,17 +29,7 @@ LEADERLESS_SECONDS = 60.0
 """The readiness probe ignores the lag of a replica that has had no leader for this long."""
 
 HUNG_DISK = "disk hangs: syncs of the log do not complete; repair the disk or replace the node"
-LOST_LOG = "log quarantined: the node must join its cluster again"
 STALE_ACCOUNTS = "accounts are stale: requests are rejected until the catalog's leader is reachable"
-
-
-def waiting_reason(*, joins: bool, has_lost_log: bool) -> str:
-    """Return why a node belongs to no cluster yet."""
-    if has_lost_log:
-        return LOST_LOG
-    if joins:
-        return "waiting to be added with `kvorum member add`"
-    return "waiting for the other initial nodes"
 
 
 class LagTracker:
@@ -78,15 +68,12 @@ class LagTracker:
 
 
 class Health:
-    """Tracks whether a node is ready. `joins` returns whether the node is joining a cluster."""
+    """Tracks whether a node is ready. `waiting_reason` returns why it has no cluster yet."""
 
-    def __init__(
-        self, manager: ReplicaManager, joins: Callable[[], bool], *, has_lost_log: bool = False
-    ) -> None:
+    def __init__(self, manager: ReplicaManager, waiting_reason: Callable[[], str]) -> None:
         config = manager.config
-        self._has_lost_log = has_lost_log
         self._manager = manager
-        self._joins = joins
+        self._waiting_reason = waiting_reason
         self._grace_seconds = FAILOVERS * config.election_ticks_max * config.tick_ms / 1000
         self._leader_seen_at: float | None = None
         self._has_recent_leader = False
@@ -153,7 +140,7 @@ class Health:
         if manager.was_removed:
             return "removed from the cluster"
         if manager.bootstrap is None:
-            return waiting_reason(joins=self._joins(), has_lost_log=self._has_lost_log)
+            return self._waiting_reason()
         return ""
 
     def _incomplete(self) -> Iterator[str]:

@@ -32,6 +32,9 @@ from kvorum_server.placement.bootstrap import (
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import Contact, NodeId
 
+LOST_LOG = "log quarantined: the node must join its cluster again"
+WAS_RESET = "waiting for the restored node, or to be added with `kvorum member add`"
+
 
 class LocalMember:
     """This node's address and peers. `recovered_end` is where the log ended at startup.
@@ -56,8 +59,8 @@ class LocalMember:
         self._has_made_bootstrap = False
         self.joins = parse_addresses(config.join)
         """Addresses of members of the running cluster that this node should join."""
-        self.has_lost_log = False
-        """Whether this node started without a cluster because its log was quarantined."""
+        self._must_join = ""
+        """Why this node must not create a cluster, whatever its options are."""
         self._initial_cluster = _initial_cluster_of(config)
 
     # --- Startup ---
@@ -75,14 +78,31 @@ class LocalMember:
 
         Raise ConfigError if no other member is known.
         """
-        self.has_lost_log = True
-        self.joins = self.joins or _others_in(self._initial_cluster, self._config.name)
+        self._only_join(LOST_LOG)
         if not self.joins:
             raise ConfigError(
                 f"the log in {self._config.data} was quarantined (set aside as corrupt), so this "
                 "node must rejoin its cluster instead of creating a new one; list members of that "
                 "cluster in --join, or restore a backup"
             )
+
+    def await_restored_cluster(self) -> None:
+        """Prepare to receive the data of a restore, from a node that will dial this one."""
+        self._only_join(WAS_RESET)
+
+    def _only_join(self, reason: str) -> None:
+        self._must_join = reason
+        self.joins = self.joins or _others_in(self._initial_cluster, self._config.name)
+
+    @property
+    def _is_joining(self) -> bool:
+        return bool(self.joins or self._must_join)
+
+    def waiting_reason(self) -> str:
+        """Return why this node belongs to no cluster yet."""
+        if self.joins and not self._must_join:
+            return "waiting to be added with `kvorum member add`"
+        return self._must_join or "waiting for the other initial nodes"
 
     def check_options(self) -> None:
         """Raise ConfigError if the options contradict the data directory."""
@@ -93,7 +113,7 @@ class LocalMember:
             own = manager.directory.name_of(manager.identity) or initial_names.get(manager.identity)
             initial_cluster = None if self.joins else self._initial_cluster
             check_restart(self._config, initial_cluster, bootstrap, own or "")
-        elif not self.joins:
+        elif not self._is_joining:
             check_first_start(self._config, self._initial_cluster)
 
     # --- Used by peer streams ---
@@ -121,7 +141,7 @@ class LocalMember:
             address=self._advertised_address(),
             zone=config.zone,
             weight=config.weight,
-            joining=bool(self.joins),
+            joining=self._is_joining,
             discovers=bool(config.discovery_srv),
             members=directory.contacts(),
             expected=frozenset(roster.expected if roster else ()),
@@ -219,7 +239,7 @@ class LocalMember:
 
     @property
     def _is_bootstrapper(self) -> bool:
-        named = None if self.joins else self._initial_cluster
+        named = None if self._is_joining else self._initial_cluster
         return named is not None and self._config.name == named.bootstrapper
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:

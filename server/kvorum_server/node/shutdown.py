@@ -1,13 +1,18 @@
 """The graceful shutdown of a node, which takes at most ``shutdown_grace_ms``."""
 
 import asyncio
-from collections.abc import Callable
+import signal
+from collections.abc import Callable, Coroutine
+from typing import TypeVar
 
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import Server
 
+T = TypeVar("T")
+
 POLL_SECONDS = 0.01
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
@@ -41,3 +46,17 @@ async def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
     deadline = loop.time() + seconds
     while not condition() and loop.time() < deadline:
         await asyncio.sleep(POLL_SECONDS)
+
+
+async def unless_stopped(work: Coroutine[None, None, T]) -> T | None:
+    """Return the result of `work`, or None if the process receives a stop signal first."""
+    loop = asyncio.get_running_loop()
+    task = loop.create_task(work)
+    for number in STOP_SIGNALS:
+        loop.add_signal_handler(number, task.cancel)
+    try:
+        await asyncio.wait((task,))
+    finally:
+        for number in STOP_SIGNALS:
+            loop.remove_signal_handler(number)
+    return None if task.cancelled() else task.result()

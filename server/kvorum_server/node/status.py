@@ -28,7 +28,7 @@ from kvorum_server.consensus.ready import Status
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import reachable
 from kvorum_server.multigroup.raised_limits import highest_limits
-from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS, plaintext_alarm, waiting_reason
+from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS, plaintext_alarm
 from kvorum_server.replica.replica import Replica
 from kvorum_server.transport.open_files import open_files
 from kvorum_server.types import CATALOG_GROUP, Configuration, ReplicaId
@@ -73,9 +73,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
         resident_bytes=resident_bytes(),
         uptime_seconds=node.uptime_seconds,
         loop_lag_ms=core.tick_clock.worst_lag_seconds * 1000,
-        alarms=alarms(
-            manager, joins=bool(core.member.joins), has_lost_log=core.member.has_lost_log
-        ),
+        alarms=alarms(manager, core.member.waiting_reason()),
         table=core.hello().table,
         log_bytes=core.wal.disk_bytes,
         state_bytes=engine.disk_bytes,
@@ -164,6 +162,8 @@ def _add_storage_quota(status: StatusResponse, node: "Node") -> None:
 
 
 def _add_security(status: StatusResponse, node: "Node") -> None:
+    if restore_alarm := node.core.peers.restore_alarm():
+        status.alarms.append(restore_alarm)
     if renewal_alarm := node.certificates.alarm():
         status.alarms.append(renewal_alarm)
     validity = node.certificates.validity()
@@ -233,12 +233,13 @@ def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | Non
         protocol=bootstrap.protocol,
         settings=highest_limits(manager.replicas.values()) or bootstrap.settings,
         version=version,
+        replicas=0 if catalog is None else catalog.replicas,
         users=None if catalog is None else catalog.accounts.to_backup(),
     )
 
 
-def alarms(manager: "ReplicaManager", *, joins: bool, has_lost_log: bool = False) -> list[str]:
-    """Return the node's alarms. `joins` means that the node is set to join a running cluster."""
+def alarms(manager: "ReplicaManager", waiting_reason: str) -> list[str]:
+    """Return the node's alarms. `waiting_reason` applies while the node has no cluster."""
     found = []
     if manager.disk_full:
         directory = manager.space.status.directory
@@ -254,13 +255,15 @@ def alarms(manager: "ReplicaManager", *, joins: bool, has_lost_log: bool = False
     if rejection := manager.space.status.quota_rejection:
         found.append(rejection)
     if manager.bootstrap is None:
-        found.append(waiting_reason(joins=joins, has_lost_log=has_lost_log))
+        found.append(waiting_reason)
     for group, replica in sorted(manager.replicas.items()):
         if not manager.disk_full and replica.quorum_is_full():
             found.append(
                 f"group {group} refuses writes: too few of its nodes have free disk space for a "
                 "quorum"
             )
+        if replica.awaits_first_copy:
+            found.append(f"group {group} refuses requests until its restored data is copied")
         if replica.consensus.rebuilding:
             found.append(
                 f"group {group}: rebuilding the state; waiting for a snapshot from the leader"

@@ -22,6 +22,7 @@ from kvorum_server.storage.errors import StorageError
 TOOLS = {
     "verify": "kvorum_server.offline.verify",
     "recover": "kvorum_server.offline.recover",
+    "reset": "kvorum_server.offline.reset",
     "restore": "kvorum_server.offline.restore",
     "token": "kvorum_server.offline.token",
 }

@@ -200,11 +200,24 @@ def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, st
 def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
     """Return each group's initial configuration, which depends only on `bootstrap`.
 
+    After a restore on one node, only that node has the partitions. Their leaders then add the other
+    replicas, as after any change of the placement.
+    """
+    configurations = placed_configurations(bootstrap)
+    if bootstrap.restored_on:
+        alone = Configuration.initial((bootstrap.restored_on,), write_quorum=bootstrap.write_quorum)
+        configurations |= dict.fromkeys(range(1, bootstrap.partitions + 1), alone)
+    return configurations
+
+
+def placed_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
+    """Return the configuration that each group's initial placement requires.
+
     The catalog is on every node, and the first ``catalog_voters`` nodes vote. A partition is on
     ``bootstrap.replicas`` nodes, preferred leader first.
 
     >>> members = [InitialMember(identity=identity) for identity in (11, 22, 33)]
-    >>> groups = initial_configurations(Bootstrap(members=members, partitions=1, replicas=2))
+    >>> groups = placed_configurations(Bootstrap(members=members, partitions=1, replicas=2))
     >>> [[member.identity for member in groups[group].members] for group in (0, 1)]
     [[11, 22, 33], [11, 22]]
     """

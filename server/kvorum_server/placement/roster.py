@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     Seat,
 )
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, initial_configurations
+from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, placed_configurations
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
@@ -62,7 +62,7 @@ class Roster:
                 weight=initial.weight,
                 ring_number=number,
             )
-        for group, configuration in initial_configurations(bootstrap).items():
+        for group, configuration in placed_configurations(bootstrap).items():
             seats = [
                 Seat(identity=member.identity, voter=member.replica in configuration.voters)
                 for member in configuration.members

@@ -35,11 +35,14 @@ def not_leader_result(replica: ReplicaBase) -> bytes:
 
 
 def check_replica(replica: ReplicaBase, *, needs_leader: bool) -> bytes | None:
-    """Return an encoded error if the request must go to another node."""
+    """Return an encoded error if this replica cannot serve requests."""
     if replica.stopping:
         return error_result(UNAVAILABLE, "the node is stopping; try another node")
     if needs_leader and not replica.is_leader:
         return not_leader_result(replica)
+    if replica.awaits_first_copy:
+        reason = "the restored data is still being copied to the other nodes"
+        return error_result(BUSY, reason, retry_after_ms=DRAIN_MS)
     return None
 
 

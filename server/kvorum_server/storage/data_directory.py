@@ -5,6 +5,8 @@
     DATA/.gitignore          keeps a new directory out of git
     DATA/log                 the write-ahead log and the directory's lock
     DATA/state               the RocksDB database, and the node's identity in identity.txt
+    DATA/restore.pb          exists from a restore or reset until the new cluster has started
+    DATA/old-1               the log and the state from before a restore or reset
     DATA/quarantine-1        a corrupt log, the database from that time, and the error in damage.txt
     DATA/quarantine-state-1  a corrupt database (the log was intact), and the error in damage.txt
 """
@@ -154,7 +156,7 @@ def _make_private(data: Path) -> None:
 
 def has_log(data: Path) -> bool:
     log = data / LOG_DIRECTORY
-    return log.is_dir() and any(map(_is_log, log.iterdir()))
+    return log.is_dir() and any(map(is_log, log.iterdir()))
 
 
 def has_database(data: Path) -> bool:
@@ -185,7 +187,7 @@ def _usable(directory: Path) -> Iterator[None]:
         raise DirectoryUnusable(str(directory), error.strerror or str(error)) from error
 
 
-def _is_log(path: Path) -> bool:
+def is_log(path: Path) -> bool:
     return path.name == EXTENT_FILE or segment_number(path.name) is not None
 
 
@@ -344,7 +346,7 @@ def copy_log_to_quarantine(data: Path, problem: str) -> None:
     target.mkdir(mode=0o700, exist_ok=True)
     (target / LOG_DIRECTORY).mkdir()
     write_durably(target / DAMAGE_FILE, f"{problem}\n".encode())
-    for file in filter(_is_log, (data / LOG_DIRECTORY).iterdir()):
+    for file in filter(is_log, (data / LOG_DIRECTORY).iterdir()):
         write_durably(target / LOG_DIRECTORY / file.name, file.read_bytes())
     sync_directory(data)
 

@@ -26,8 +26,8 @@ from kvorum import (
     WrongCluster,
 )
 from kvorum._cluster.backup import STEP_SECONDS_MIN
-from kvorum_cli.commands.backup import _revisions
-from kvorum_cli.commands.restore import Options, restore_here, restore_one
+from kvorum_cli.commands.backup_text import revisions_text
+from kvorum_cli.commands.restore_process import Options, restore_here, restore_one
 from kvorum_cli.main import run
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.wire.backup_file import (
@@ -511,7 +511,7 @@ def test_restore_progress_is_reported_in_file_bytes(
     )
     assert restored.items == len(saved[1])
     assert all(done <= (total or 0) == saved[0].stat().st_size for _, done, total in shown)
-    assert _revisions(restored.revisions).startswith("revision ")
+    assert revisions_text(restored.revisions).startswith("revision ")
 
 
 def test_blocking_client_saves_a_backup(cluster: Cluster) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from kvorum._archive.lookup import time_text
 from kvorum_cli.commands.access_changes import AccessChanges, access_changes
-from kvorum_cli.commands.backup import _report_undone
+from kvorum_cli.commands.restore import _report_undone
 from kvorum_cli.main import run
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.command_pb2 import Grant, Role, User

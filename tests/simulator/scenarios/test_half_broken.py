@@ -25,14 +25,14 @@ def test_hung_disk_of_idle_node_is_reported_until_it_recovers(leads):
     with quiet_cluster(nodes=3, config=Config()) as setup:
         run_for(setup, 8)
         node = next(one for one in setup.cluster.nodes if (one is leader_of(setup)) == leads)
-        health = Health(node.manager, lambda: False)
+        health = Health(node.manager, str)
         node.stick_disk(20 * SECOND)
         run_for(setup, 12)
-        assert alarms(node.manager, joins=False) == [HUNG_DISK]
+        assert alarms(node.manager, "") == [HUNG_DISK]
         assert not health.update(node.clock())
         assert leader_of(setup).manager.fitness.cannot_vote(node.identity)
         run_for(setup, 10)
-        assert alarms(node.manager, joins=False) == []
+        assert alarms(node.manager, "") == []
         assert health.update(node.clock())
         assert not leader_of(setup).manager.fitness.cannot_vote(node.identity)
 

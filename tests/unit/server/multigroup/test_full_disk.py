@@ -155,19 +155,19 @@ def test_delete_on_full_disk_is_checkpointed_within_a_second() -> None:
 def test_disk_full_alarms_are_raised_and_cleared() -> None:
     cluster = trio(RESERVED)
     leader, *followers = cluster.machines
-    assert alarms(leader.manager, joins=False) == []
+    assert alarms(leader.manager, "") == []
     for follower in followers:
         follower.free_bytes = 0
     cluster.tick(4)
-    assert alarms(leader.manager, joins=False) == [
+    assert alarms(leader.manager, "") == [
         "group 1 refuses writes: too few of its nodes have free disk space for a quorum"
     ]
-    (alarm,) = alarms(followers[0].manager, joins=False)
+    (alarm,) = alarms(followers[0].manager, "")
     assert alarm == "disk full: writes are refused until space is free for state/"
     for follower in followers:
         follower.free_bytes = PLENTY_BYTES
     cluster.tick(4)
-    assert [alarms(machine.manager, joins=False) for machine in cluster.machines] == [[], [], []]
+    assert [alarms(machine.manager, "") for machine in cluster.machines] == [[], [], []]
 
 
 @pytest.mark.parametrize("with_space", [1, 2])

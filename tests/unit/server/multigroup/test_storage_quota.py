@@ -99,14 +99,14 @@ def test_exceeded_quota_rejects_growth_until_space_is_returned() -> None:
     assert error.rule == STORAGE_QUOTA
     assert "storage_quota_bytes is 10,000" in error.message
     assert "kvorum compact" in error.message
-    (alarm,) = alarms(leader.manager, joins=False)
+    (alarm,) = alarms(leader.manager, "")
     assert alarm.startswith("storage quota exceeded")
     assert leader.value(b"large") == bytes(QUOTA_BYTES)
     assert leader.replica.disk_full_reason()
     assert leader.manager.replicas[0].disk_full_reason() is None, "members can still be changed"
     free(cluster, leader)
     assert run(cluster, leader, put(b"k")).HasField("put")
-    assert not any(alarms(machine.manager, joins=False) for machine in cluster.machines)
+    assert not any(alarms(machine.manager, "") for machine in cluster.machines)
 
 
 def test_exceeded_quota_allows_lease_renewal_and_revocation_but_no_grant() -> None:

@@ -63,7 +63,7 @@ def restart(cluster: Trio, machine: Machine) -> Health:
     machine.start()
     others = (one for one in cluster.machines if one is not machine)
     machine.turn(*(PeerConnected(one.identity) for one in others))
-    return Health(machine.manager, lambda: False)
+    return Health(machine.manager, str)
 
 
 def test_restarted_node_is_ready_only_after_catching_up() -> None:
@@ -92,7 +92,7 @@ def test_restarted_node_of_idle_cluster_becomes_ready() -> None:
 def test_node_that_was_isolated_must_catch_up_again() -> None:
     cluster = trio()
     machine = cluster.machines[2]
-    health = Health(machine.manager, lambda: False)
+    health = Health(machine.manager, str)
     assert run(cluster, machine, health, 0.5)[-1]
     cluster.message_filter = lambda sent: [one for one in sent if one[1] != machine.identity]
     run(cluster, machine, health, 2 * ELECTION_SECONDS + GRACE_SECONDS)
@@ -106,7 +106,7 @@ def test_node_that_was_isolated_must_catch_up_again() -> None:
 def test_ready_node_fails_readiness_only_after_lagging_for_long() -> None:
     cluster = trio()
     machine = cluster.machines[2]
-    health = Health(machine.manager, lambda: False)
+    health = Health(machine.manager, str)
     assert run(cluster, machine, health, 0.5)[-1]
     withhold_entries(cluster, machine)
     assert all(run(cluster, machine, health, 2 * GRACE_SECONDS))
@@ -146,12 +146,12 @@ def test_partition_without_leader_delays_readiness_for_a_limited_time() -> None:
     cluster = Trio(partitions=2)
     cluster.tick(2 * CONFIG.election_ticks_max)
     machine = next(one for one in cluster.machines if not one.is_leader())
-    serving = Health(machine.manager, lambda: False)
+    serving = Health(machine.manager, str)
     assert run(cluster, machine, serving, 0.5)[-1]
     cluster.message_filter = lambda sent: [one for one in sent if one[2].group != GROUP]
     assert all(run(cluster, machine, serving, 3 * ELECTION_SECONDS))
     assert serving.update(machine.now / 1000 + 2 * BEHIND_SECONDS)
-    starting = Health(machine.manager, lambda: False)
+    starting = Health(machine.manager, str)
     assert not any(run(cluster, machine, starting, 0.5))
     assert failures(starting) == [BEHIND]
     assert starting.update(machine.now / 1000 + LEADERLESS_SECONDS)
@@ -174,7 +174,7 @@ def test_node_with_full_disk_is_ready_although_it_is_behind() -> None:
 def test_incoming_partition_fails_readiness_only_of_a_starting_node() -> None:
     cluster = trio()
     machine = cluster.machines[2]
-    serving = Health(machine.manager, lambda: False)
+    serving = Health(machine.manager, str)
     assert run(cluster, machine, serving, 0.5)[-1]
     replica = machine.replica
     before = replica.consensus.configuration
@@ -187,14 +187,14 @@ def test_incoming_partition_fails_readiness_only_of_a_starting_node() -> None:
     assert not replica.consensus.is_voter()
     replica.applied = (0, 0)
     assert serving.update(machine.now / 1000)
-    assert not Health(machine.manager, lambda: False).update(machine.now / 1000)
+    assert not Health(machine.manager, str).update(machine.now / 1000)
 
 
 def test_node_with_leader_stays_ready_during_failover() -> None:
     cluster = trio()
     cluster.tick(CONFIRMATION_TICKS)
     second = cluster.machines[1]
-    health = Health(second.manager, lambda: False)
+    health = Health(second.manager, str)
     assert failing(health) == ["leader"], "no check has run yet"
     assert health.update(100.0)
     for replica in second.manager.replicas.values():
@@ -209,7 +209,7 @@ def test_lost_state_and_shutdown_fail_readiness() -> None:
     cluster = trio()
     cluster.tick(CONFIRMATION_TICKS)
     machine = cluster.machines[1]
-    health = Health(machine.manager, lambda: False)
+    health = Health(machine.manager, str)
     assert health.update(0.0)
     machine.manager.replicas[GROUP].consensus.lose_state()
     machine.manager.stopping = True
@@ -220,7 +220,7 @@ def test_new_replica_without_state_is_not_ready() -> None:
     cluster = trio()
     cluster.tick(CONFIRMATION_TICKS)
     machine = cluster.machines[1]
-    health = Health(machine.manager, lambda: False)
+    health = Health(machine.manager, str)
     assert health.update(0.0)
     machine.manager.replicas[GROUP].applied = (0, 0)
     (state,) = (check for check in health.checks() if check.failure)
@@ -229,8 +229,7 @@ def test_new_replica_without_state_is_not_ready() -> None:
 
 def test_node_without_cluster_reports_reason() -> None:
     manager = Machine(1).manager
-    assert "other initial nodes" in Health(manager, lambda: False).checks()[0].failure
-    assert "kvorum member add" in Health(manager, lambda: True).checks()[0].failure
+    assert Health(manager, lambda: "the reason").checks()[0].failure == "the reason"
 
 
 def test_report_has_status_code_and_reason() -> None:

@@ -1,0 +1,127 @@
+"""The first start of the node on which a cluster was restored.
+
+The node has the data, but no log yet. As in any bootstrap, it waits until all other members are
+empty, and then creates the bootstrap record with their identities. The restored cluster therefore
+never serves while one of its members still takes part in the old cluster.
+"""
+
+import asyncio
+from contextlib import closing
+
+from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.peer_pb2 import InitialMember, PeerFrame, PeerHello, PendingRestore
+from kvorum_proto.wire.stream import StreamBroken
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
+from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.node.restored_log import write_restored_log
+from kvorum_server.peers.codec import MalformedFrame, parse_frame
+from kvorum_server.peers.handshake import RESET_REMEDY, WIRE_VERSION
+from kvorum_server.peers.peer_connections import EXCHANGE, HELLO_SECONDS_MAX
+from kvorum_server.storage.data_directory import LOG_DIRECTORY, is_log
+from kvorum_server.storage.filedisk import FileDisk
+from kvorum_server.storage.pending_restore import delete_pending, read_pending
+from kvorum_server.transport.node_tls import NodeDialler
+from kvorum_server.types import OperatorLog
+
+RETRY_SECONDS = 0.25
+
+
+class NotReady(Exception):
+    """A member cannot join the restored cluster yet. The message has the reason and the remedy."""
+
+
+async def complete_restore(config: Config, dialler: NodeDialler, log: OperatorLog) -> bool:
+    """Create the log if this node has restored data. Return whether the node was reset instead, and
+    so must wait for the restored one. Raise ConfigError after an interrupted restore.
+    """
+    if read_pending(config.data) is None:
+        return False
+    with closing(FileDisk(config.data / LOG_DIRECTORY)) as disk:
+        pending = read_pending(config.data)  # a restore may have run until the lock was acquired
+        assert pending is not None, "only a node deletes the file"
+        if not pending.is_complete:
+            raise ConfigError(
+                f"a restore or reset of {config.data} was interrupted; repeat that command"
+            )
+        if not pending.ends:
+            return True
+        await _add_identities(pending, config, dialler, log)
+        for file in filter(is_log, disk.path.iterdir()):  # from a crash in the next statement
+            file.unlink()
+        write_restored_log(disk, pending.bootstrap.restored_on, pending.bootstrap, pending.ends)
+        delete_pending(config.data)
+    return False
+
+
+async def _add_identities(
+    pending: PendingRestore, config: Config, dialler: NodeDialler, log: OperatorLog
+) -> None:
+    bootstrap = pending.bootstrap
+    own, *others = bootstrap.members
+    if own.name != config.name:
+        raise ConfigError(
+            f"this node's --name is {config.name!r}, but {config.data} was restored for "
+            f"{own.name!r}; correct --name, or repeat the restore"
+        )
+    own.zone, own.weight = config.zone, config.weight
+    if config.initial_cluster:  # a node with a new disk compares this with its own option
+        bootstrap.initial_cluster_hash = InitialCluster.parse(config.initial_cluster).hash
+    reasons: dict[str, str] = {}
+
+    async def is_ready(member: InitialMember) -> bool:
+        try:
+            hello = await _hello_of(member, config, dialler)
+            _check_empty(member, hello, bootstrap.initial_cluster_hash)
+        except NotReady as error:
+            if reasons.get(member.name) != str(error):
+                reasons[member.name] = str(error)
+                log.warning("restore waits", peer=member.name, reason=str(error))
+            return False
+        member.identity, member.zone, member.weight = hello.identity, hello.zone, hello.weight
+        return True
+
+    # Query all members each time, because one may be reset again while another is missing.
+    while not all(await asyncio.gather(*map(is_ready, others))):
+        await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _hello_of(member: InitialMember, config: Config, dialler: NodeDialler) -> PeerHello:
+    own = PeerHello(
+        wire_version_min=WIRE_VERSION,
+        wire_version_max=WIRE_VERSION,
+        name=config.name,
+        restored=True,
+        # With this name, a node of any release replies with its hello and opens no stream.
+        expected_peer="(any empty node)",
+    )
+    try:
+        async with asyncio.timeout(HELLO_SECONDS_MAX):
+            stream = await dialler.open(member.address, EXCHANGE, transport=config.peer_transport)
+            try:
+                await stream.write(PeerFrame(hello=own).SerializeToString())
+                hello = parse_frame(await stream.read() or b"").hello
+            finally:
+                await stream.close()
+    except (MalformedFrame, StreamBroken, TimeoutError) as error:
+        raise NotReady(
+            f"{member.name} does not respond at {member.address} ({error or 'timeout'}); reset "
+            "and start it, or repeat the restore with an --initial-cluster that omits it"
+        ) from None
+    if {hello.name, stream.names.node or hello.name} != {member.name}:
+        raise NotReady(
+            f"the node at {member.address} is not {member.name}; correct its name and its "
+            "certificate, or repeat the restore with the right --initial-cluster"
+        )
+    return hello
+
+
+def _check_empty(member: InitialMember, hello: PeerHello, initial_cluster_hash: bytes) -> None:
+    if hello.supported_level < FEATURE_LEVEL:
+        raise NotReady(f"{member.name} runs an older release; upgrade it, and reset it")
+    if not hello.fresh:
+        raise NotReady(
+            f"{member.name} still has the data of cluster {hello.cluster_id.hex()}; {RESET_REMEDY}"
+        )
+    if not hello.joining and hello.initial_cluster_hash != initial_cluster_hash:
+        raise NotReady(f"{member.name} is set to create another cluster; {RESET_REMEDY}")

@@ -1,0 +1,172 @@
+"""Replaces the contents of a stopped node's data directory, for a restore or a reset.
+
+The log and the state may be mount points, so their files move one by one. Meanwhile ``restore.pb``
+keeps the node from starting, and lets a repeated command continue. No old file is deleted.
+"""
+
+import errno
+import itertools
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvorum_proto.files import lost_nodes
+from kvorum_proto.files.durability import make_durably, sync_directory
+from kvorum_proto.files.git_ignore import make_ignored
+from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PendingRestore
+from kvorum_server.config import Config
+from kvorum_server.config_error import ConfigError
+from kvorum_server.node.last_backups import BACKUPS_FILE
+from kvorum_server.offline.replay import replayed_catalog
+from kvorum_server.offline.stopped_node import checked_log, locked_log
+from kvorum_server.offline.verify import state_of
+from kvorum_server.options import options_in
+from kvorum_server.storage.data_directory import LOG_DIRECTORY, STATE_DIRECTORY
+from kvorum_server.storage.errors import StorageError
+from kvorum_server.storage.filedisk import LOCK_NAME, FileDisk
+from kvorum_server.storage.pending_restore import read_pending, write_pending
+from kvorum_server.types import CATALOG_GROUP
+
+STAGING = "restoring"
+NODE_OPTIONS = ("name", "data", "initial_cluster", "consensus", "write_quorum", "initial_level")
+
+
+def node_config(file: Path, data: Path | None) -> Config:
+    """Return the options in `file` that a replacement needs. `data` overrides the file's option."""
+    options = {name: value for name, value in options_in(file).items() if name in NODE_OPTIONS}
+    if data is not None:
+        options["data"] = data.absolute()
+    config = Config(**options)
+    if not config.data.is_absolute():
+        raise ConfigError(
+            f"{file} has no absolute path in the option data; name the node's directory with --data"
+        )
+    return config
+
+
+@dataclass(frozen=True, slots=True)
+class Replacement:
+    data: Path
+    pending: PendingRestore | None
+    """The result of an earlier restore or reset, if the node has not joined a cluster since."""
+    cluster: Bootstrap
+    """The members, replicas and write quorum of the node's last cluster, as far as readable."""
+
+    @property
+    def staging(self) -> Path:
+        """A directory for the new state, on the disk of the old one."""
+        return self.data / STATE_DIRECTORY / STAGING
+
+    def commit(self, pending: PendingRestore) -> list[Path]:
+        """Move the old files aside and the staged ones into place, and store `pending`. Return the
+        directories that now have old files.
+        """
+        data, state = self.data, self.data / STATE_DIRECTORY
+        interrupted = self.pending if self.pending and not self.pending.is_complete else None
+        if interrupted is not None and not interrupted.old_directory:
+            for file in _files_in(state):  # the interrupted restore had loaded them
+                file.unlink()
+        name = (interrupted and interrupted.old_directory) or self._free_name()
+        write_pending(data, PendingRestore(bootstrap=pending.bootstrap, old_directory=name))
+        others = [*data.glob("quarantine-*"), data / BACKUPS_FILE, data / lost_nodes.FILE]
+        _move([path for path in others if path.exists()], data / name)
+        for part in (state, data / LOG_DIRECTORY):
+            is_separate = part.is_symlink() or _is_mount_point(part)
+            target = part / name if is_separate else data / name / part.name
+            _move([*_files_in(part), *part.glob("quarantine-*")], target)
+        write_pending(data, PendingRestore(bootstrap=pending.bootstrap))
+        if self.staging.exists():
+            _move(list(self.staging.iterdir()), state)
+        pending.is_complete = True
+        write_pending(data, pending)
+        return list(filter(Path.exists, self._directories(name)))
+
+    def _directories(self, name: str) -> list[Path]:
+        return [self.data / part / name for part in ("", STATE_DIRECTORY, LOG_DIRECTORY)]
+
+    def _free_name(self) -> str:
+        names = (f"old-{number}" for number in itertools.count(1))
+        return next(name for name in names if not any(map(Path.exists, self._directories(name))))
+
+
+@contextmanager
+def replacing(data: Path) -> Iterator[Replacement]:
+    """Lock the directory `data`, which may not exist. Raise DirectoryInUse if its node runs."""
+    for directory in (*reversed(data.parents), data, data / LOG_DIRECTORY):
+        _make_like_parent(directory)
+    with locked_log(data) as disk:
+        make_ignored(data)
+        _make_like_parent(data / STATE_DIRECTORY)
+        pending = read_pending(data)
+        stored = _stored_cluster(data, disk) if pending is None or pending.is_complete else None
+        if stored is not None:  # a node that was reset keeps the file until its next restart
+            replacement = Replacement(data, None, stored)
+        else:
+            replacement = Replacement(data, pending, (pending or PendingRestore()).bootstrap)
+        shutil.rmtree(replacement.staging, ignore_errors=True)
+        try:
+            yield replacement
+        finally:
+            shutil.rmtree(replacement.staging, ignore_errors=True)
+
+
+def _stored_cluster(data: Path, disk: FileDisk) -> Bootstrap | None:
+    """Return the cluster in the log and the state. It has no members if they are unreadable."""
+    check = checked_log(disk)
+    if check.reading.state.bootstrap is None:
+        return None
+    bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
+    cluster = Bootstrap(write_quorum=bootstrap.write_quorum)
+    replica = check.replicas.get(CATALOG_GROUP)
+    if replica is None or replica.state_lost or check.findings.kept:
+        return cluster
+    try:
+        with state_of(data) as engine:
+            if replica.space not in engine.spaces() and replica.log_start[0]:
+                return cluster
+            catalog = replayed_catalog(engine, bootstrap, replica)
+    except StorageError:
+        return cluster
+    cluster.replicas = catalog.replicas
+    for member in sorted(catalog.members(), key=lambda member: member.ring_number):
+        if not (member.leaving_since or member.learner):
+            cluster.members.append(InitialMember(name=member.name, address=member.address))
+    return cluster
+
+
+def _make_like_parent(directory: Path) -> None:
+    """Create `directory` if necessary. Root gives it to the owner of its parent."""
+    if not directory.exists():
+        make_durably(directory)
+        if os.geteuid() == 0:
+            owner = directory.parent.stat()
+            os.chown(directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
+def _is_mount_point(directory: Path) -> bool:
+    """Unlike ``Path.is_mount``, also detect a bind mount, to which no file can be renamed."""
+    try:
+        os.rename(directory / "no such file", directory.parent / "no such file")
+    except OSError as error:
+        return error.errno == errno.EXDEV
+    return False
+
+
+def _files_in(directory: Path) -> list[Path]:
+    """Return the regular files of a log or a state, except the lock that this process holds."""
+    is_log = directory.name == LOG_DIRECTORY
+    files = filter(Path.is_file, directory.iterdir())
+    return [file for file in files if not (is_log and file.name == LOCK_NAME)]
+
+
+def _move(paths: list[Path], target: Path) -> None:
+    if paths:
+        _make_like_parent(target.parent)
+        _make_like_parent(target)
+        for path in paths:
+            path.rename(target / path.name)
+        sync_directory(target)
+        sync_directory(paths[0].parent)

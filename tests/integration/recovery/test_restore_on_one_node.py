@@ -1,0 +1,187 @@
+"""A restore on one node, from which the other nodes receive the data."""
+
+import asyncio
+import contextlib
+import json
+import shutil
+import signal
+
+import pytest
+
+from kvorum import KvorumError
+from tests.kit.cluster import Cluster, NodeProcess, eventually, loopback, run_program
+from tests.kit.fork_server import KVORUM, SERVER
+
+DATA = {f"key/{number}": str(number) for number in range(200)}
+
+
+@contextlib.asynccontextmanager
+async def saved_cluster(directory, nodes=3, options=()):
+    """Provide a running cluster whose backup.kvb has DATA, but not the key "later"."""
+    cluster = Cluster(directory, nodes, options=options)
+    try:
+        cluster.start()
+        async with cluster.client() as kv:
+            await kv.put_many(DATA)
+            await kv.backup(directory / "backup.kvb")
+            await kv.put("later", "")
+        yield cluster
+    finally:
+        cluster.end()
+
+
+def config_of(node, extra=""):
+    file = node.data.with_suffix(".toml")
+    file.write_text(f'name = "{node.name}"\ndata = "{node.data}"\n{extra}')
+    return f"--config={file}"
+
+
+def restore(node, *options, code=0, extra=""):
+    file = str(node.data.parent / "backup.kvb")
+    done = run_program(KVORUM, "backup", "restore", file, config_of(node, extra), *options)
+    assert done.returncode == code, done.stderr
+    return done.stdout + done.stderr
+
+
+def reset(*nodes, code=0):
+    for node in nodes:
+        done = run_program(SERVER, "reset", config_of(node))
+        assert done.returncode == code, done.stderr
+    return done.stdout + done.stderr
+
+
+async def logged(node, text):
+    async def has_text():
+        await asyncio.sleep(0.05)
+        return text in node.log
+
+    await eventually(has_text, f"{node.name} logs {text!r}")
+
+
+async def check_restored(cluster, replicas=3):
+    async with cluster.client() as kv:
+        assert {item.key.decode(): item.value.decode() async for item in kv.scan()} == DATA
+        groups = (await kv.membership()).groups
+        assert all(len(group.voters) > 1 for group in groups), "a single replica has served"
+
+        async def is_replicated():
+            await asyncio.sleep(0.1)
+            _, *partitions = (await kv.membership()).groups
+            return all((len(one.voters), len(one.learners)) == (replicas, 0) for one in partitions)
+
+        await eventually(is_replicated, f"each partition has {replicas} replicas")
+        revision = (await kv.put("key/0", "0")).revision
+    verified = run_program(KVORUM, "verify", "--endpoints", cluster.endpoints)
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    return revision
+
+
+@pytest.mark.parametrize(("nodes", "partitions"), [(3, 1), (5, 1), (5, 4)])
+async def test_other_nodes_receive_the_data(tmp_path, nodes, partitions):
+    async with saved_cluster(tmp_path, nodes, ["--partitions", str(partitions)]) as cluster:
+        *others, last = cluster.nodes
+        revisions = []
+        for _ in range(2):
+            cluster.end()
+            assert cluster.initial.split(",")[0] in restore(last)
+            reset(*others)
+            cluster.start()
+            revisions.append(await check_restored(cluster))
+        assert revisions[1] > revisions[0] + 1000, "fencing tokens must not repeat"
+        cluster.end()
+        cluster.start()
+        await check_restored(cluster)
+    assert run_program(SERVER, "verify", "--data", str(last.data / "old-1")).returncode == 0
+
+
+async def test_reset_nodes_wait_for_a_restored_node_that_had_joined(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        initial = list(cluster.nodes)
+        joined = NodeProcess("n4", loopback(1)[0], tmp_path, ["--join", cluster.endpoints])
+        async with cluster.client() as kv:
+            await kv.add_member("n4", joined.address)
+            cluster.nodes.append(joined)
+            joined.start()
+
+            async def is_voter():
+                return all(len(one.voters) == 4 for one in (await kv.membership()).groups)
+
+            await eventually(is_voter, "n4 votes")
+            await asyncio.sleep(0.5)
+        cluster.end()
+        restore(joined)
+        reset(*initial)
+        for node in initial:
+            node.start()
+        async with cluster.client(timeout=3) as kv:
+            with pytest.raises(KvorumError):
+                await kv.put("empty", "cluster")
+        joined.start()
+        await check_restored(cluster, replicas=4)
+
+
+async def test_forgotten_nodes_are_reported_and_keep_their_data(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        first, *forgotten = cluster.nodes
+        assert "in use" in restore(first, code=5)
+        first.kill()
+        restore(first)
+        assert "reset only the others" in reset(first, code=1)
+        first.start()
+        await logged(first, "n3 still has the data of cluster")
+        async with cluster.client() as kv:
+            assert await kv.get("later")
+            for node in forgotten:
+                await logged(node, "kvorum-server reset")
+                (alarm,) = (await kv.status(node.address)).alarms
+                assert alarm.startswith("n1 was restored from a backup")
+        first.signal(signal.SIGTERM)
+        assert first.wait() == 0
+        cluster.end()
+        reset(*forgotten)
+        cluster.start()
+        await check_restored(cluster)
+
+
+async def test_lost_disks_use_the_configured_members(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        cluster.end()
+        for node in cluster.nodes:
+            shutil.rmtree(node.data)
+        assert "--initial-cluster" in restore(cluster.nodes[1], code=2)
+        restore(cluster.nodes[1], extra=f'initial_cluster = "{cluster.initial}"')
+        cluster.start()
+        await check_restored(cluster)
+
+
+async def test_omitted_node_cannot_join_with_its_old_data(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        cluster.end()
+        omitted = cluster.nodes.pop()
+        members = cluster.initial.rpartition(",")[0]
+        report = json.loads(restore(cluster.nodes[0], f"--initial-cluster={members}", "-o", "json"))
+        assert list(report["members"]) == ["n1", "n2"]
+        reset(cluster.nodes[1])
+        cluster.start()
+        await check_restored(cluster, replicas=2)
+        omitted.start()
+        cluster.nodes.append(omitted)
+        assert omitted.wait() == 2
+        assert "kvorum-server reset" in omitted.log
+
+
+async def test_invalid_source_or_option_changes_nothing(tmp_path):
+    async with saved_cluster(tmp_path, 1, ["--initial-level", "8"]) as cluster:
+        cluster.end()
+        (node,) = cluster.nodes
+        assert "--final" in restore(node, "--partitions=2", code=5)
+        assert "level 9" in restore(node, code=2, extra="initial_level = 8")
+        assert "consensus" in restore(node, code=2, extra='consensus = "paxos"')
+        file = tmp_path / "backup.kvb"
+        content = bytearray(file.read_bytes())
+        content[len(content) // 2] ^= 1
+        file.write_bytes(content)
+        restore(node, code=5)
+        cluster.start()
+        async with cluster.client() as kv:
+            assert await kv.get("later")
