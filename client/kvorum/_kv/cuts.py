@@ -19,7 +19,7 @@ from kvorum._core.results import RANGE
 from kvorum._errors import Compacted, Locked
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.countdown import Countdown
-from kvorum._kv.reservation import Reservation, hold_seconds_for
+from kvorum._kv.reservation import Reservation, hold_seconds_for, make_way
 from kvorum._kv.timeline import Revisions, Timeline
 from kvorum._types import Duration, ScanResult
 from kvorum_proto.command_pb2 import Query, RangeRead, TransactionPart
@@ -151,7 +151,10 @@ async def _under_reservation(
             "partition at its own time"
         )
     part = TransactionPart(scans=[RangeRead(key=timeline.key, range_end=timeline.range_end)])
-    reservation = Reservation(timeline.caller, dict.fromkeys(timeline.groups, part))
+    parts = dict.fromkeys(timeline.groups, part)
+    if notify := make_way.get():
+        notify(timeline.caller, parts)
+    reservation = Reservation(timeline.caller, parts)
     try:
         # If this fails, the reads report the cause, such as a transaction in doubt.
         deadline = asyncio.get_running_loop().time() + countdown.remaining / 2

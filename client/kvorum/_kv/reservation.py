@@ -10,7 +10,8 @@ expires or is lost in a leader change.
 
 import asyncio
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 
 from kvorum._core.results import VALIDATED
 from kvorum._errors import KvorumError, Locked
@@ -23,6 +24,13 @@ from kvorum_proto.wire.txns import is_unbounded_increment
 
 HOLD_SECONDS_MIN = 0.5
 HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
+
+make_way: ContextVar[Callable[[Caller, Mapping[int, TransactionPart]], None] | None] = ContextVar(
+    "kvorum reservation", default=None
+)
+"""In the function of a transaction: call this before reserving other keys. The new reservation
+could otherwise wait for that of the transaction.
+"""
 
 
 class Reservation:

@@ -170,7 +170,8 @@ class TransactionMethods(KeyValue):
         last_error = None
         attempted: dict[int, TransactionPart] = {}
         fencing, loss = self._fencing_or_loss(holding)
-        with closing(Retries(caller, caller.seconds(timeout))) as retries:
+        retries = Retries(caller, caller.seconds(timeout))
+        with closing(retries), retries.running_function():
             while True:
                 may_repeat = attempts < attempts_max
                 t = Transaction(
@@ -295,7 +296,9 @@ def blocking_run_transaction(
     timeout: Duration | None = None,
 ) -> T:
     def with_twin(t: Transaction) -> T:
-        return function(BlockingTransaction(t, self._local()._thread))
+        assert t._retries is not None
+        with t._retries.running_function():  # this thread has its own context
+            return function(BlockingTransaction(t, self._local()._thread))
 
     # `_blocking` runs the function in the caller's thread and makes it awaitable.
     awaitable = cast("Callable[[Transaction], Awaitable[T]]", with_twin)

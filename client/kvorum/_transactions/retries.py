@@ -6,13 +6,14 @@ transaction's keys (see `reservation`).
 
 import asyncio
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from kvorum._errors import Conflict, KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._kv.jobs import Completion
-from kvorum._kv.reservation import Reservation, hold_seconds_for
+from kvorum._kv.reservation import Reservation, hold_seconds_for, make_way
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.transaction_ids import WRITE_DELAY_MS_MAX
 
@@ -57,6 +58,22 @@ class Retries:
         """The duration of the longest attempt. The last one may have repeated only the commit."""
         self._work_seconds = math.inf
         """The shortest time that an attempt has taken before its commit."""
+        self._plain_scans: dict[int, TransactionPart] = {}
+        """The last range that the function had to reserve for a read outside the transaction."""
+
+    @contextmanager
+    def running_function(self) -> Iterator[None]:
+        token = make_way.set(self._make_way)
+        try:
+            yield
+        finally:
+            make_way.reset(token)
+
+    def _make_way(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
+        """Release the reservation. The next one includes `parts`, so the read then needs none."""
+        self.close()
+        if caller is self._caller:
+            self._plain_scans = dict(parts)
 
     @property
     def ticket(self) -> bytes:
@@ -105,6 +122,7 @@ class Retries:
         random_retries = RANDOM_RETRIES if self._may_reserve else RANDOM_RETRIES_OF_READS
         if not parts or self._failures <= random_retries or self._overruns >= OVERRUNS_MAX:
             return False
+        parts = _merged(parts, self._plain_scans)
         if not self._can_reuse_reservation(parts):
             # Queue positions from different attempts could deadlock, so release all of them.
             self.close()
@@ -140,3 +158,11 @@ class Retries:
         if self._reservation is not None:
             self._reservation.release()
             self._reservation = None
+
+
+def _merged(*all_parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
+    merged: dict[int, TransactionPart] = {}
+    for parts in all_parts:
+        for group, part in parts.items():
+            merged.setdefault(group, TransactionPart()).MergeFrom(part)
+    return merged
