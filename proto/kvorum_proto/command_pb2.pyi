@@ -254,7 +254,7 @@ class Author(_message.Message):
     range_delete: int
     def __init__(self, user: _Optional[int] = ..., expired: bool = ..., transaction: _Optional[bytes] = ..., started_us: _Optional[int] = ..., name: _Optional[str] = ..., range_delete: _Optional[int] = ...) -> None: ...
 
-class EventDetails(_message.Message):
+class EventLeases(_message.Message):
     __slots__ = ("position", "ttl_ms", "deadline", "private", "owner", "removed_lease", "removed_deadline", "addend")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -275,22 +275,22 @@ class EventDetails(_message.Message):
     def __init__(self, position: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., deadline: _Optional[int] = ..., private: bool = ..., owner: _Optional[int] = ..., removed_lease: _Optional[int] = ..., removed_deadline: _Optional[int] = ..., addend: _Optional[int] = ...) -> None: ...
 
 class EventTrailer(_message.Message):
-    __slots__ = ("time_us", "run_start", "revisions", "authors", "entry_bytes", "earlier_bytes", "details")
+    __slots__ = ("time_us", "run_start", "revisions", "authors", "entry_bytes", "earlier_bytes", "leases")
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     RUN_START_FIELD_NUMBER: _ClassVar[int]
     REVISIONS_FIELD_NUMBER: _ClassVar[int]
     AUTHORS_FIELD_NUMBER: _ClassVar[int]
     ENTRY_BYTES_FIELD_NUMBER: _ClassVar[int]
     EARLIER_BYTES_FIELD_NUMBER: _ClassVar[int]
-    DETAILS_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
     time_us: int
     run_start: int
     revisions: _containers.RepeatedScalarFieldContainer[int]
     authors: _containers.RepeatedCompositeFieldContainer[Author]
     entry_bytes: int
     earlier_bytes: int
-    details: _containers.RepeatedCompositeFieldContainer[EventDetails]
-    def __init__(self, time_us: _Optional[int] = ..., run_start: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ..., authors: _Optional[_Iterable[_Union[Author, _Mapping]]] = ..., entry_bytes: _Optional[int] = ..., earlier_bytes: _Optional[int] = ..., details: _Optional[_Iterable[_Union[EventDetails, _Mapping]]] = ...) -> None: ...
+    leases: _containers.RepeatedCompositeFieldContainer[EventLeases]
+    def __init__(self, time_us: _Optional[int] = ..., run_start: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ..., authors: _Optional[_Iterable[_Union[Author, _Mapping]]] = ..., entry_bytes: _Optional[int] = ..., earlier_bytes: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[EventLeases, _Mapping]]] = ...) -> None: ...
 
 class Item(_message.Message):
     __slots__ = ("key", "value", "create_revision", "mod_revision", "version", "lease")
@@ -1621,18 +1621,18 @@ class RangeResult(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., items: _Optional[_Iterable[_Union[Item, _Mapping]]] = ..., count: _Optional[int] = ..., next_key: _Optional[bytes] = ..., total: _Optional[int] = ..., etcd_items: _Optional[_Union[EtcdItems, _Mapping]] = ...) -> None: ...
 
 class HistoryEvent(_message.Message):
-    __slots__ = ("item", "time_us", "author", "details", "log_time")
+    __slots__ = ("item", "time_us", "author", "leases", "log_time")
     ITEM_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
-    DETAILS_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     item: Item
     time_us: int
     author: Author
-    details: EventDetails
+    leases: EventLeases
     log_time: int
-    def __init__(self, item: _Optional[_Union[Item, _Mapping]] = ..., time_us: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., details: _Optional[_Union[EventDetails, _Mapping]] = ..., log_time: _Optional[int] = ...) -> None: ...
+    def __init__(self, item: _Optional[_Union[Item, _Mapping]] = ..., time_us: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., leases: _Optional[_Union[EventLeases, _Mapping]] = ..., log_time: _Optional[int] = ...) -> None: ...
 
 class HistoryResult(_message.Message):
     __slots__ = ("changes", "cursor", "compacted_revision", "log_time", "ttl_ms_min")

@@ -117,7 +117,7 @@ class SelectedChanges:
     def add(self, group: int, page: ChangePage) -> None:
         # `page.leases` describes each lease as it was when the archiver read it. A write's own
         # record of its lease is exact, so that record is used instead where it exists.
-        recorded = {change.item.lease for change in page.changes if change.details.ttl_ms}
+        recorded = {change.item.lease for change in page.changes if change.leases.ttl_ms}
         leases = (
             decode_lease(encoded) for lease, encoded in page.leases.items() if lease not in recorded
         )
@@ -145,8 +145,8 @@ class SelectedChanges:
             start += size
             if revision > floor:
                 self._note_if_late(group, change, transaction)
-            if change.details.ttl_ms:
-                self.leases.describe_recorded(group, lease, change.details, self._origin(group))
+            if change.leases.ttl_ms:
+                self.leases.describe_recorded(group, lease, change.leases, self._origin(group))
         self._db.executemany("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
 
     def _origin(self, group: int) -> Origin:
@@ -176,7 +176,7 @@ class SelectedChanges:
         )
         is_selected = not self._history_of or self._history_of(key)
         is_earlier = is_selected and change.time_us <= self._time_us
-        addend = change.details.addend if change.details.HasField("addend") else None
+        addend = change.leases.addend if change.leases.HasField("addend") else None
         row = self._count, key, unit, prepared_us, is_in_cut, is_named, is_earlier, addend
         self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
 from kvorum_proto.archive_pb2 import SegmentGroup
-from kvorum_proto.command_pb2 import EventDetails
+from kvorum_proto.command_pb2 import EventLeases
 from kvorum_proto.wire.backup_file import BackupLease, LeasesBlock, encode_lease
 
 
@@ -103,7 +103,7 @@ class Leases:
         self._db.executemany(DESCRIBE, rows)
 
     def describe_recorded(
-        self, group: int, lease: int, record: EventDetails, origin: Origin
+        self, group: int, lease: int, record: EventLeases, origin: Origin
     ) -> None:
         """Like `describe`, for the lease that a write has recorded."""
         deadline = record.deadline if record.private else None

@@ -157,7 +157,7 @@ async def _completion(
     changes = partial(timeline.changes, keys_only=True)
     for group, until in ceiling.items():
         async for change in changes(group, after=cut[group], until=until):
-            addend = change.details.addend if change.details.HasField("addend") else None
+            addend = change.leases.addend if change.leases.HasField("addend") else None
             # A shared increment can overtake one that started much earlier.
             if _started_us(change) <= latest_us or addend is not None:
                 revision = change.item.mod_revision

@@ -146,7 +146,7 @@ async def _first_removals(timeline: Timeline, starts: Mapping[int, int]) -> dict
             group, after=after, keys_only=True, allow_compacted=True
         ):
             item = change.item
-            leases = change.details
+            leases = change.leases
             if item.lease:
                 latest.setdefault(item.key, (item.lease, leases.deadline))
             if change.author.expired:

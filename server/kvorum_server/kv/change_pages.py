@@ -62,7 +62,7 @@ def fill_changes(
             if record is not None and not (identity or record.HasField("addend")):
                 record = None  # an archive does not need a removed TTL
             change = changes.add(
-                time_us=trailer.time_us, log_time=log_time, author=author, details=record
+                time_us=trailer.time_us, log_time=log_time, author=author, leases=record
             )
             fill_item(change.item, key, version)
             if identity and (record is None or not record.ttl_ms):

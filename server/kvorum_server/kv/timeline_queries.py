@@ -145,7 +145,7 @@ class TimelineQueries:
                     page.cursor = CURSOR.pack(name, index + 1)  # this event has not been listed
                     return
                 change = page.changes.add(
-                    time_us=trailer.time_us, author=author, details=details.get(index)
+                    time_us=trailer.time_us, author=author, leases=details.get(index)
                 )
                 fill_item(change.item, key, version, keys_only=query.keys_only)
 

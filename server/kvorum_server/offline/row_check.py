@@ -688,7 +688,7 @@ def _check_leases(row: bytes, versions: list[bytes]) -> None:
     """Raise InvalidRow unless each lease record in the trailer of the event row `row` refers to one
     of its `versions`, and has a TTL exactly if that version has a lease.
     """
-    for record in trailer_of(row).details:
+    for record in trailer_of(row).leases:
         position = record.position
         if position >= len(versions) or bool(record.ttl_ms) != bool(lease_of(versions[position])):
             raise InvalidRow(

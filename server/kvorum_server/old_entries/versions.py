@@ -1,6 +1,6 @@
 """The old stored forms of a partition's keys and events."""
 
-from kvorum_proto.command_pb2 import EventDetails, EventTrailer
+from kvorum_proto.command_pb2 import EventLeases, EventTrailer
 from kvorum_server.kv.versions.large_values import LARGE_VERSION_BYTES, SUMMARY_BYTES, large_key
 from kvorum_server.kv.versions.mvcc import Versions
 from kvorum_server.kv.versions.timeline import Timeline
@@ -12,7 +12,7 @@ class OldVersions(Versions):
 
     levels: Levels
 
-    def _record_details(self, record: EventDetails) -> int:
+    def _record_details(self, record: EventLeases) -> int:
         return super()._record_details(record) if self.levels.has_reached(8) else 0
 
     def _set_current(self, row_key: bytes, old: bytes | None, version: bytes | None) -> None:

@@ -11,32 +11,32 @@ subtracted.
 The records are in the trailer of the event's row, so they are compacted with the event.
 """
 
-from kvorum_proto.command_pb2 import EventDetails, EventTrailer
+from kvorum_proto.command_pb2 import EventLeases, EventTrailer
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.sessions.lease_state import LeaseState
 
 
 def event_leases(
     leases: LeaseTable, old_lease: int, old: LeaseState | None, new_lease: int
-) -> EventDetails | None:
+) -> EventLeases | None:
     """Return the record of a change that leaves a key with `new_lease` (0 for none), or None if
     there is nothing to record. If the key has left `old_lease`, `old` is the state of that lease.
     """
-    record: EventDetails | None = None
+    record: EventLeases | None = None
     new = leases.find(new_lease) if new_lease else None
     if new is not None:
-        record = EventDetails()
+        record = EventLeases()
         record.ttl_ms = new.ttl_ms
         record.deadline = new.deadline
         record.private = new.is_private
         record.owner = new.owner
     if old is not None and old.is_private and not old.is_ending:
         if record is None:
-            record = EventDetails()
+            record = EventLeases()
         record.removed_lease = old_lease
         record.removed_deadline = old.deadline
     return record
 
 
-def details_by_position(trailer: EventTrailer) -> dict[int, EventDetails]:
-    return {record.position: record for record in trailer.details}
+def details_by_position(trailer: EventTrailer) -> dict[int, EventLeases]:
+    return {record.position: record for record in trailer.leases}

@@ -5,7 +5,7 @@ from kvorum_proto.command_pb2 import (
     Compact,
     Delete,
     DeleteRange,
-    EventDetails,
+    EventLeases,
     Increment,
     LeaseExpire,
     LeaseGrant,
@@ -36,7 +36,7 @@ def put(key, ttl_ms=0, lease=0, value=b"1"):
 
 def records(harness):
     """Return the record of each change without its position, oldest first."""
-    found = [change.details for change in reversed(changes(harness))]
+    found = [change.leases for change in reversed(changes(harness))]
     for record in found:
         record.ClearField("position")
     return found
@@ -51,10 +51,10 @@ def test_write_records_its_lease_and_the_ttl_that_it_removes():
     harness.do(Submission(delete=Delete(key=b"k")), stamp=1400)
     private = changes(harness)[-1].item.lease
     assert records(harness) == [
-        EventDetails(ttl_ms=500, deadline=1500, private=True),
-        EventDetails(ttl_ms=500, deadline=1500, private=True),
-        EventDetails(ttl_ms=900, deadline=2100, removed_lease=private, removed_deadline=1500),
-        EventDetails(),
+        EventLeases(ttl_ms=500, deadline=1500, private=True),
+        EventLeases(ttl_ms=500, deadline=1500, private=True),
+        EventLeases(ttl_ms=900, deadline=2100, removed_lease=private, removed_deadline=1500),
+        EventLeases(),
     ]
 
 
@@ -66,7 +66,7 @@ def test_delete_records_the_renewed_deadline_after_the_write_was_compacted():
     harness.do(Submission(lease_keep_alive=LeaseKeepAlive(leases=[lease])), stamp=1400)
     harness.restart()
     harness.do(Submission(delete=Delete(key=b"k")))
-    assert records(harness) == [EventDetails(removed_lease=lease, removed_deadline=1900)]
+    assert records(harness) == [EventLeases(removed_lease=lease, removed_deadline=1900)]
     assert harness.read(Query(changes=ChangesQuery())).changes.ttl_renewed_at == 1400
 
 
@@ -75,7 +75,7 @@ def test_expiry_records_no_deadline():
     harness.do(put(b"k", ttl_ms=500), stamp=1000)
     lease = changes(harness)[0].item.lease
     harness.do(Submission(lease_expire=LeaseExpire(leases=[lease])), stamp=1500)
-    assert records(harness)[1:] == [EventDetails()]
+    assert records(harness)[1:] == [EventLeases()]
 
 
 def test_rejected_txn_leaves_no_record():
@@ -84,7 +84,7 @@ def test_rejected_txn_leaves_no_record():
     txn = Submission(txn=Txn(success=[Operation(put=one) for one in writes]))
     rejected, _ = harness.apply(txn, put(b"permanent"))
     assert rejected.HasField("error")
-    assert records(harness) == [EventDetails()]
+    assert records(harness) == [EventLeases()]
 
 
 def test_key_of_a_rejected_txn_is_not_deleted_with_its_lease():
@@ -109,8 +109,8 @@ def test_each_row_of_a_large_entry_or_a_sweep_has_only_its_own_records():
     assert [one.removed_deadline for one in found[count:]] == deadlines
     trailers = [trailer_of(row) for key, row in harness.rows() if key[4] == Table.EVENT]
     assert len(trailers) > 5
-    assert sum(len(one.details) for one in trailers) == 2 * count
-    assert all(len(details_by_position(one)) == len(one.details) for one in trailers)
+    assert sum(len(one.leases) for one in trailers) == 2 * count
+    assert all(len(details_by_position(one)) == len(one.leases) for one in trailers)
 
 
 def test_history_size_includes_the_records():

@@ -41,7 +41,7 @@ def test_increments_commit_in_any_order_and_survive_a_restart(harness):
     assert harness.read(Query(get=Get(key=b"sum"))).error.code == LOCKED
     harness.do(finish("b"))
     assert harness.get(b"sum") == b"-180"
-    assert [one.details.addend for one in changes(harness)[:2]] == [20, -300]
+    assert [one.leases.addend for one in changes(harness)[:2]] == [20, -300]
 
 
 def test_retried_get_waits_for_newer_increments_too(harness):

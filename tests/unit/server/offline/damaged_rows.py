@@ -54,7 +54,7 @@ def future_renewal(engine: RocksEngine, space: int) -> Rows:
 def lease_of_a_missing_event(engine: RocksEngine, space: int) -> Rows:
     key, row = newest_row(engine, space, Table.EVENT)
     end = events_end(row)
-    trailer = with_details(row[end:] or bytes(4), [wire.EventDetails(position=999, ttl_ms=500)])
+    trailer = with_details(row[end:] or bytes(4), [wire.EventLeases(position=999, ttl_ms=500)])
     return {key: bytes([row[0] | 0x80]) + row[1:end] + trailer}
 
 
