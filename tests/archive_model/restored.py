@@ -53,7 +53,14 @@ def restored_disk(state, directory, partitions=None):
     cluster = InitialCluster.parse("n1=n1:7400")
     first = state.last_revision + 1
     wanted = Restore(
-        file=file, data=data, name="n1", cluster=cluster, token="t", replicas=1, revision_min=first
+        accepts_loss=True,
+        file=file,
+        data=data,
+        name="n1",
+        cluster=cluster,
+        token="t",
+        replicas=1,
+        revision_min=first,
     )
     restore(replace(wanted, partitions=partitions), lambda *_: None)
     disk, engine = SimulatedDisk(random.Random(0)), SimulatedEngine(random.Random(0))

@@ -181,11 +181,18 @@ class Harness:
         def has_arrived():
             return self.unknown_leases() or caller.body.entered.done() or caller.done.done()
 
+        if self.kind == "job" and caller in self.model.waiters:  # it waits without a lease
+            self.await_consumers()
+            return
         # Continue without a lease, to find what a user would see as a result.
         with suppress(Violation):
             self.until(has_arrived, "")
         caller.lease = min(self.unknown_leases(), default=0)
         self.has_unlisted_waiter |= not caller.lease
+
+    def await_consumers(self):
+        jobs, waiters = self.operator.queue(self.name), len(self.model.waiters)
+        self.until(lambda: jobs.counts().consumers == waiters, "a consumer is not listed")
 
     def revoke(self, leases):
         revoke(self.operator, leases)

@@ -41,6 +41,8 @@ DATA_COMMANDS = (
     "queue list jobs",
     "queue pop jobs",
     "queue retry jobs",
+    "queue pause jobs",
+    "queue resume jobs",
     "queue clear jobs --yes",
     "lease grant 60",
     "bench put --seconds 0.1 --warm-up 0 --keys 10",

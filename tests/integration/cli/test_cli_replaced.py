@@ -83,9 +83,10 @@ async def test_child_command_receives_endpoints_added_during_the_wait(tmp_path: 
         ):
 
             async def all_wait() -> bool:
-                return len(await kv.leases()) == 5
+                consumers = (await kv.queue("Q").counts()).consumers
+                return (len(await kv.leases()), consumers) == (4, 1)
 
-            await eventually(all_wait, "every waiter has a lease")
+            await eventually(all_wait, "every command waits")
             assert await asyncio.to_thread(line_of, watching) == typed
             new = await join(cluster, tmp_path)
             await remove_first(cluster)

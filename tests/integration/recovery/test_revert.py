@@ -185,7 +185,8 @@ async def test_revert_to_the_middle_of_a_transaction_keeps_it_whole(kv):
             t.put(key, "new")
     whole = await values(kv, "t/")
     middle = min(one.time for one in await kv.history(prefix="t/", limit=len(keys)))
-    assert await values(kv, "t/", revision=middle) != whole
+    assert await values(kv, "t/", revision=middle, max_staleness=0) != whole
+    assert await values(kv, "t/", revision=middle) == whole
     await kv.delete_range(prefix="t/")
     await kv.revert(prefix="t/", to=middle)
     assert await values(kv, "t/") == whole

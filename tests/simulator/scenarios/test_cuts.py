@@ -8,11 +8,12 @@ import pytest
 
 from kvorum import Locked, Unavailable
 from kvorum._archive.state import archived_state
+from kvorum._kv.reservation import HOLD_SECONDS_MIN
 from kvorum_proto.text.times import from_microseconds
+from tests.archive_model.archiving import archive
 from tests.archive_model.contents import contents_of
 from tests.archive_model.history import merged
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client
-from tests.simulator.scenarios.test_restored_queues import archive
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 KEYS = [f"bank/{number}" for number in range(4)]
@@ -123,6 +124,36 @@ def test_transactions_resume_as_soon_as_a_reader_releases_its_range():
             committed.clear()
             await asyncio.wait_for(committed.wait(), 0.03)  # virtual time, well below a tick
             await asyncio.sleep(0.02)
+        for worker in workers:
+            worker.cancel()
+        await asyncio.wait(workers)
+
+    run_client(program)
+
+
+@pytest.mark.parametrize("minimum", [None, -(10**9)])
+def test_plain_count_in_a_contended_transaction_does_not_wait_for_it(minimum):
+    async def program(kv):
+        async def work(seed):
+            chance = random.Random(seed)
+
+            async def move(t):
+                for key, amount in zip(chance.sample(KEYS, 2), (-1, 1), strict=True):
+                    t.increment(key, amount, minimum=minimum)
+
+            while True:
+                await kv.run_transaction(move)
+
+        async def rewrite(t):
+            item = await t.get(KEYS[1])
+            await kv.count(prefix="bank/")
+            t.put(KEYS[1], item.value)
+
+        await kv.put_many(dict.fromkeys(KEYS, "0"))
+        workers = [asyncio.create_task(work(seed)) for seed in range(6)]
+        for _ in range(8):
+            await asyncio.sleep(0.01)
+            await kv.run_transaction(rewrite, timeout=HOLD_SECONDS_MIN)
         for worker in workers:
             worker.cancel()
         await asyncio.wait(workers)

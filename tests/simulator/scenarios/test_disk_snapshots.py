@@ -2,16 +2,18 @@
 
 import asyncio
 import random
+from dataclasses import replace
 
 import pytest
 
 from kvorum import UnknownOutcome, WrongCluster
-from tests.simulator.scenarios.process_cluster import quiet_cluster
+from kvorum_proto.levels import RANDOM_IDS_LEVEL
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, quiet_cluster
 
 
-def run(program):
+def run(program, **options):
     """Run `program(process, cluster)` on a cluster of one node."""
-    with quiet_cluster(partitions=1) as setup:
+    with quiet_cluster(partitions=1, **options) as setup:
         setup.cluster.nodes[0].is_copy = True  # the checkers would report the lost writes
         setup.cluster.turn_finished = lambda *_: None
         process = setup.enter(lambda process: program(process, setup.cluster))
@@ -111,7 +113,8 @@ def test_clients_with_one_session_id_never_get_each_others_results(pause):
                     assert await kv.get(str(number)) is not None
             assert unknown == 1
 
-    run(program)
+    # At the current level, the ids of sessions are random.
+    run(program, config=replace(QUIET_CONFIG, initial_level=RANDOM_IDS_LEVEL - 1))
 
 
 def test_outages_without_a_rollback_keep_the_session_and_the_watch():

@@ -10,33 +10,12 @@ from kvorum import QueueCounts
 from kvorum._archive.state import archived_state
 from kvorum_proto.text.times import from_microseconds
 from kvorum_proto.wire.queue_keys import LINE, OPTIONS, queue_of
+from tests.archive_model.archiving import archive
 from tests.archive_model.contents import contents_of
-from tests.archive_model.faults import Followers, UnreliableStore
 from tests.archive_model.history import merged
 from tests.archive_model.restored import restored_disk
 from tests.archive_model.site import Site
 from tests.archive_model.workload import RECIPE_TTL
-
-
-def archive(directory, program):
-    """Archive two partitions while `program(site)` runs. Return the location and its result."""
-    site = Site(1, 2, nodes=3)
-    store = UnreliableStore(directory, site, random.Random(1), forbids_deletes=False)
-    followers = Followers(site, store, None, 0.2, lambda _: None)
-
-    async def main(_kv):
-        for node in site.nodes:
-            site.set_clock_error(node, 0)
-        await asyncio.sleep(5)  # the nodes elect their leaders
-        followers.start()
-        while not store.times("segments"):
-            await asyncio.sleep(0.1)
-        result = await program(site)
-        await asyncio.sleep(1)
-        await followers.terminate()
-        return result
-
-    return str(directory / site.cluster_id), site.run(main)
 
 
 def run_restored(state, directory, partitions, program):
@@ -94,12 +73,12 @@ async def enqueue_beside_a_worker(site):
     site.set_jitter(0.003)
     stop = asyncio.Event()
     worker = asyncio.create_task(queue.work(lambda _: asyncio.sleep(0.02), stop=stop))
-    for number in range(60):
+    for number in range(150):
         await asyncio.sleep(chance.uniform(0, 0.03))
         start_us = site.now_us
         async with kv.transaction(protocol=("2pc", "3pc")[number % 2]) as t:
             t.put(f"order/{number}", "")
-            t.enqueue(queue, b"%02d" % number, group="group")
+            t.enqueue(queue, b"%03d" % number, group="group")
         times += range(start_us, site.now_us, (site.now_us - start_us) // 4)
     stop.set()
     await worker

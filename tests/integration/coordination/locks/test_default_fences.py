@@ -44,10 +44,6 @@ async def test_only_fenced_writes_need_the_level(tmp_path, partitions):
     async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
         for key in KEYS:
             assert await kv.counter(key, mode="pessimistic").add(2) == 2
-        await kv.queue("q").put("job")
-        async with kv.queue("q").take() as job, kv.transaction() as t:
-            t.finish(job)
-            t.increment("done")
 
         async def transact():
             async with kv.transaction() as t:
