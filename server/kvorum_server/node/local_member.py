@@ -95,7 +95,7 @@ class LocalMember:
         self.joins = self.joins or _others_in(self._initial_cluster, self._config.name)
 
     @property
-    def _is_joining(self) -> bool:
+    def is_joining(self) -> bool:
         return bool(self.joins or self._must_join)
 
     def waiting_reason(self) -> str:
@@ -113,7 +113,7 @@ class LocalMember:
             own = manager.directory.name_of(manager.identity) or initial_names.get(manager.identity)
             initial_cluster = None if self.joins else self._initial_cluster
             check_restart(self._config, initial_cluster, bootstrap, own or "")
-        elif not self._is_joining:
+        elif not self.is_joining:
             check_first_start(self._config, self._initial_cluster)
 
     # --- Used by peer streams ---
@@ -141,7 +141,7 @@ class LocalMember:
             address=self._advertised_address(),
             zone=config.zone,
             weight=config.weight,
-            joining=self._is_joining,
+            joining=self.is_joining,
             discovers=bool(config.discovery_srv),
             members=directory.contacts(),
             expected=frozenset(roster.expected if roster else ()),
@@ -239,7 +239,7 @@ class LocalMember:
 
     @property
     def _is_bootstrapper(self) -> bool:
-        named = None if self._is_joining else self._initial_cluster
+        named = None if self.is_joining else self._initial_cluster
         return named is not None and self._config.name == named.bootstrapper
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:

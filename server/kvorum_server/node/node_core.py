@@ -216,7 +216,7 @@ class NodeCore:
         self.absences = Absences(now)
         self.tick_clock.next_at = now
         self._wake_when_due()
-        creates_cluster = self.manager.bootstrap is None and not self.member.joins
+        creates_cluster = self.manager.bootstrap is None and not self.member.is_joining
         if creates_cluster and not self.member.contacts(connected=0):
             alone = self.member.create_bootstrap({})
             assert alone is not None
