@@ -18,7 +18,7 @@ from pathlib import Path
 from bench.large import GIB, Results
 from kvorum import AsyncClient
 from kvorum._archive.change_feed import Cut
-from kvorum._archive.lookup import locate
+from kvorum._archive.clusters import locate
 from kvorum._archive.objects import Archive
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.store import DirectoryStore

@@ -51,7 +51,7 @@ def restored_disk(state, directory, partitions=None):
     state.file.seek(0)
     file.write_bytes(state.file.read())
     cluster = InitialCluster.parse("n1=n1:7400")
-    first = state.last_revision + 1
+    first = state.sequel().last_revision + 1
     wanted = Restore(
         accepts_loss=True,
         file=file,

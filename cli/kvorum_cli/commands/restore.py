@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from pathlib import Path
 
 import click
 
-from kvorum import ArchiveError
-from kvorum_cli.commands.access_changes import AccessChanges, access_changes
 from kvorum_cli.commands.backup_text import BACKUP_FILE, items_text, revisions_text
+from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.commands.restore_access import CHOICES, AccessChoice
+from kvorum_cli.commands.restore_preview import preview
 from kvorum_cli.commands.restore_process import (
     Options,
     Restored,
@@ -19,8 +21,8 @@ from kvorum_cli.commands.restore_process import (
     restore_here,
     restore_one,
 )
-from kvorum_cli.commands.restore_source import from_archive, from_file, warn
-from kvorum_cli.internals.archive import ArchivedState
+from kvorum_cli.commands.restore_source import Source, from_archive, from_file
+from kvorum_cli.internals import revision_hint
 from kvorum_cli.settings import (
     Command,
     Number,
@@ -33,10 +35,10 @@ from kvorum_cli.views.output import (
     write_json,
     write_line,
     write_note,
-    write_stderr,
 )
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.text.quoting import as_typed
+from kvorum_proto.text.times import RelativeTime
 
 NODES_MAX = 15
 REVISION_BUMP_MAX = 1 << 48
@@ -50,6 +52,7 @@ REVISION_MIN_MAX = 1 << 52
     kvorum backup restore nightly.kvb --data ./new && kvorum up --data ./new
     kvorum backup restore s3://backups/prod --to 'yesterday 17:00' --data ./new --nodes 3
     kvorum backup restore nightly.kvb --config /etc/kvorum/kvorum.toml
+    kvorum backup restore s3://backups/prod --before 2027-01-05T14:30:07.120841Z --dry-run
     """,
 )
 @click.argument("file", type=BACKUP_FILE)
@@ -66,6 +69,13 @@ REVISION_MIN_MAX = 1 << 52
     help="New directory of a local cluster; with --config, the node's directory.",
 )
 @click.option("--to", metavar="TIME", help="With an archive: the time to restore. [the latest]")
+@click.option("--before", metavar="TIME", help="With an archive: the first change to undo.")
+@click.option(
+    "--access",
+    type=click.Choice(CHOICES),
+    help="With an archive: which users, roles and revocations the new cluster gets.",
+)
+@click.option("--dry-run", is_flag=True, help="Only check FILE, and count the later changes.")
 @click.option(
     "--nodes", type=Number(1, NODES_MAX), metavar="N", help="Number of local nodes, for 'up'. [1]"
 )
@@ -132,6 +142,9 @@ def restore(
     config: Path | None,
     data: Path | None,
     to: str | None,
+    before: str | None,
+    access: str | None,
+    dry_run: bool,
     nodes: int | None,
     base_port: int | None,
     name: str | None,
@@ -150,7 +163,8 @@ def restore(
     """Create a new cluster from FILE.
 
     FILE may be '-' for standard input, or an archive of 'backup follow'. The new cluster gets a new
-    ID, and its revisions and fencing tokens exceed all earlier ones.
+    ID, and its revisions and fencing tokens exceed all earlier ones. If an archive shows that
+    access was withdrawn after the restored time, the command requires --access.
 
     With --config, run the command on one stopped node, whose old data is moved aside. Run
     'kvorum-server reset' on the other nodes, and start all of them in any order.
@@ -160,7 +174,9 @@ def restore(
     With --name, each machine loads its own partitions, which avoids their transfer. All machines
     then need the same FILE, --initial-cluster, --token and --revision-min.
     """
-    _check_target(config, data, (name, initial_cluster, token), is_local=bool(nodes or base_port))
+    if config is None and data is None and not dry_run:
+        raise click.UsageError("give a node's --config, or --data for a cluster on this machine")
+    _check_target(config, (name, initial_cluster, token), is_local=bool(nodes or base_port))
     if name and revision_min is None:
         raise click.UsageError(
             "two restores would issue the same fencing tokens; restore on one machine with "
@@ -178,17 +194,26 @@ def restore(
         without_users=without_users,
         limits=limits,
     )
-    directory = data or configured_directory(config)
-    if config is None:
+    directory = data or (configured_directory(config) if config else None)
+    if directory and config is None and not dry_run:
         check_empty(directory)
     if isinstance(file, str):
-        source = from_archive(options, file, to, directory, is_shared=bool(name))
-    elif to is None:
-        source = from_file(options, directory)
+        time = _time(to, before, is_shared=bool(name))
+        choice = AccessChoice(file, access, without_users)
+        opening = from_archive(options, choice, time, directory, is_before=before is not None)
     else:
-        raise click.UsageError(f"--to requires an archive, but {file} is a single backup")
-    with exiting_on_termination(), source as (options, state):
-        undone = _undone_changes(state, without_users) if state else None
+        for option, value in (("--to", to), ("--before", before), ("--access", access)):
+            if value is not None:
+                raise click.UsageError(
+                    f"{option} requires an archive, but {file} is a single backup"
+                )
+        opening = from_file(options, None if dry_run else directory)
+    with exiting_on_termination(), opening as source:
+        if dry_run:
+            preview(source)
+            return
+        assert directory is not None, "only a dry run has no target"
+        options = source.options
         with progress_bar("restoring") as show:
             if config is not None:
                 restored = restore_for_all(options, config, directory, initial_cluster, show)
@@ -199,7 +224,19 @@ def restore(
             else:
                 restored = restore_here(options, directory, nodes or 1, base_port, show)
                 next_step = f"; 'kvorum up --data {as_typed(directory)}' starts it"
-    _report(restored, directory, state.time.isoformat() if state else "", undone, next_step)
+    _report(restored, directory, source, next_step)
+
+
+def _time(to: str | None, before: str | None, *, is_shared: bool) -> datetime | None:
+    if to is not None and before is not None:
+        raise click.UsageError("give either --to or --before")
+    option, text = ("--to", to) if before is None else ("--before", before)
+    point = None if text is None else Point().convert(text, None, None)
+    if is_shared and isinstance(point, RelativeTime):
+        raise click.UsageError(f"{option} must be the same time on every machine, so not an age")
+    if isinstance(point, int):
+        raise click.UsageError(f"with an archive, {option} must be a time{revision_hint(point)}")
+    return point
 
 
 def _steps_for_members(restored: Restored) -> str:
@@ -215,56 +252,7 @@ def _steps_for_members(restored: Restored) -> str:
     return "\n".join(lines)
 
 
-def _undone_changes(state: ArchivedState, without_users: bool) -> AccessChanges | None:
-    """Return the changes of access after `state`. Warn and return None if they are unreadable."""
-    try:
-        latest = state.latest_users(warn)
-    except ArchiveError as error:
-        warn(
-            "later revocations and changes of users cannot be listed, so repeat them from your "
-            f"audit log: {error}"
-        )
-        return None
-    return access_changes(state.users(), latest, without_users=without_users)
-
-
-def _report_undone(undone: AccessChanges) -> None:
-    withdrawn = (
-        "warning: the restored cluster allows access that was withdrawn later; to withdraw it "
-        "again, run these commands before clients can connect:"
-    )
-    granted = (
-        "the restored cluster lacks access that was granted later; an intruder may have granted "
-        "it, so run only the commands that you trust:"
-    )
-    user = f", as the user {' or '.join(undone.administrators)}" if undone.administrators else ""
-    last = (
-        "warning: the restored cluster lacks later restrictions that affect administrators; run "
-        f"these commands last, before clients can connect{user}:"
-    )
-    for heading, commands in (
-        (withdrawn, undone.withdrawn),
-        (granted, undone.granted),
-        (last, undone.withdrawn_last),
-    ):
-        if commands:
-            write_note(heading)
-            write_stderr("".join(f"  {command}\n" for command in commands))
-
-
-def _json_undone(undone: AccessChanges) -> dict[str, list[str]]:
-    return {
-        "withdrawn": [*undone.withdrawn, *undone.withdrawn_last],
-        "granted": undone.granted,
-        "commands": [*undone.withdrawn, *undone.granted, *undone.withdrawn_last],
-    }
-
-
-def _report(
-    restored: Restored, data: Path, time: str, undone: AccessChanges | None, next_step: str
-) -> None:
-    if undone:
-        _report_undone(undone)
+def _report(restored: Restored, data: Path, source: Source, next_step: str) -> None:
     for warning in restored.warnings:
         write_note(warning)
     if settings().json:
@@ -277,27 +265,23 @@ def _report(
                 "cluster_id": restored.cluster_id,
                 "items": restored.items,
                 "revisions": {str(group): number for group, number in restored.revisions.items()},
-                **({"time": time, "later_access": undone and _json_undone(undone)} if time else {}),
+                **source.json_fields(),
             }
         )
         return
-    moment = f" of {time}" if time else ""
+    moment = f" of {source.state.time.isoformat()}" if source.state else ""
     write_line(
         f"restored {items_text(restored.items)}{moment} at "
         f"{revisions_text(restored.revisions)} into {data} ({', '.join(restored.names)}){next_step}"
     )
 
 
-def _check_target(
-    config: Path | None, data: Path | None, machine: tuple[str | None, ...], *, is_local: bool
-) -> None:
+def _check_target(config: Path | None, machine: tuple[str | None, ...], *, is_local: bool) -> None:
     name, _, token = machine
     if config is not None:
         if name or token or is_local:
             raise click.UsageError("--config excludes --name, --token, --nodes and --base-port")
         return
-    if data is None:
-        raise click.UsageError("give a node's --config, or --data for a cluster on this machine")
     if any(machine) and not all(machine):
         raise click.UsageError("--name, --initial-cluster and --token must be given together")
     if any(machine) and is_local:

@@ -3,63 +3,93 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from datetime import datetime
 from pathlib import Path
 
 import click
 
-from kvorum_cli.commands.kv import Point
+from kvorum import InvalidRequest
 from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.commands.restore_access import AccessChoice
 from kvorum_cli.commands.restore_process import Options
+from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
-from kvorum_cli.internals import revision_hint
-from kvorum_cli.internals.archive import ArchivedState, archived_state
-from kvorum_cli.views.output import (
-    write_note,
-)
+from kvorum_cli.internals.archive import ArchivedState, archived_state, preceding
+from kvorum_cli.views.output import write_note
 from kvorum_proto.files.user_files import STANDARD_STREAM, scratch_near, seekable
-from kvorum_proto.text.times import RelativeTime
+from kvorum_proto.text.times import RelativeTime, to_microseconds
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """An open source. Only an archive has a `state` and an `access`."""
+
+    options: Options
+    state: ArchivedState | None = None
+    access: AccessChoice | None = None
+
+    def json_fields(self) -> dict[str, object]:
+        if self.state is None or self.access is None:
+            return {}
+        return {"time": self.state.time.isoformat(), **self.access.json_fields()}
 
 
 @contextmanager
-def from_file(options: Options, data: Path) -> Iterator[tuple[Options, ArchivedState | None]]:
-    """Like `from_archive`, for a backup file. The state is None, and `options` gets a stream only
-    if a subprocess cannot open the file by name.
-    """
+def from_file(options: Options, data: Path | None) -> Iterator[Source]:
+    """Open a backup file. `options` gets a stream only if a subprocess cannot open it by name."""
     file = options.file
     # A path such as /dev/stdin or /dev/fd/3 refers to a descriptor of this process.
     if file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev"):
-        yield options, None
+        yield Source(options)
         return
-    with open_input(file) as opened, seekable(opened, data) as stream:
-        yield replace(options, stream=stream), None
+    with (
+        open_input(file) as opened,
+        seekable(opened, data) if data else nullcontext(opened) as stream,
+    ):
+        yield Source(replace(options, stream=stream))
 
 
 @contextmanager
 def from_archive(
-    options: Options, location: str, to: str | None, data: Path, *, is_shared: bool
-) -> Iterator[tuple[Options, ArchivedState | None]]:
-    """Yield `options` with the state at `to` as its stream, and that state."""
-    point = None if to is None else Point().convert(to, None, None)
-    if is_shared and isinstance(point, RelativeTime):
-        raise click.UsageError("--to must be the same time on every machine, so not an age")
-    if isinstance(point, int):
-        raise click.UsageError(f"with an archive, --to must be a time{revision_hint(point)}")
+    options: Options,
+    access: AccessChoice,
+    time: datetime | None,
+    data: Path | None,
+    *,
+    is_before: bool,
+) -> Iterator[Source]:
+    """Open the state of an archive at `time`, or before the change at that time."""
+    location = access.location
+    history_of = None
+    if is_before and time and not isinstance(time, RelativeTime):  # an age names no change
+        history_of = _any_key
+        time = preceding(location, history_of, to_microseconds(time))
+    scratch = scratch_near(data) if data else None
     with ExitStack() as stack:
-        with progress_bar("reading") as show:
-            state = stack.enter_context(
-                archived_state(location, point, warn, scratch_near(data), show)
-            )
-        if options.revision_min is not None and options.revision_min <= state.last_revision:
+        try:
+            with progress_bar("reading") as show:
+                state = stack.enter_context(
+                    archived_state(location, time, _warn, scratch, show, history_of, access.users)
+                )
+        except InvalidRequest as error:  # no state precedes exactly that change
+            raise Stop(Exit.REFUSED, str(error)) from None
+        last_revision = state.sequel().last_revision
+        if options.revision_min is not None and options.revision_min <= last_revision:
             raise click.UsageError(
                 f"--revision-min would reuse fencing tokens, because the archive reaches revision "
-                f"{state.last_revision}; give the output of 'date +%s%6N'"
+                f"{last_revision}; give the output of 'date +%s%6N'"
             )
         write_note(f"restoring from {state.source}")
-        options = replace(options, stream=state.file, revision_above=state.last_revision)
-        yield options, state
+        access.report()
+        options = replace(options, stream=state.file, revision_above=last_revision)
+        yield Source(options, state, access)
 
 
-def warn(text: str) -> None:
+def _any_key(_key: bytes) -> bool:
+    return True
+
+
+def _warn(text: str) -> None:
     write_note(f"warning: {text}")

@@ -22,7 +22,8 @@ PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -32000;
 CREATE TABLE changes (id INTEGER PRIMARY KEY, part, key, lease, start, size, txn);
 CREATE TABLE late (
-    id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is_named, is_earlier, addend
+    id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut, is_named, is_earlier, addend,
+    revision
 );
 """
 
@@ -166,7 +167,8 @@ class SelectedChanges:
         if not is_late:
             return
         self._late_groups.add(group)
-        unit = transaction or f"{group} {revision}"
+        position = f"{group} {revision}"
+        unit = transaction or position
         prepared_us = None
         if transaction and not self._history_of:
             prepared_us = change.author.started_us or change.time_us
@@ -177,8 +179,8 @@ class SelectedChanges:
         is_selected = not self._history_of or self._history_of(key)
         is_earlier = is_selected and change.time_us <= self._time_us
         addend = change.leases.addend if change.leases.HasField("addend") else None
-        row = self._count, key, unit, prepared_us, is_in_cut, is_named, is_earlier, addend
-        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
+        row = self._count, key, unit, prepared_us, is_in_cut, is_named, is_earlier, addend, position
+        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
 
     def _note_log_time(self, group: int, change: HistoryEvent, *, is_late: bool) -> None:
         if not is_late:
@@ -204,6 +206,11 @@ class SelectedChanges:
     def count_omitted(self) -> int:
         """Return how many changes up to `time_us` only a later segment could have restored."""
         return int(self._db.execute(EARLIER_BUT_DROPPED, (self._time_us,)).fetchone()[0])
+
+    def count_dropped_revisions(self) -> int:
+        """Return how many revisions up to `through` are not in the state."""
+        query = "SELECT count(DISTINCT revision) FROM late WHERE id NOT IN (SELECT id FROM changes)"
+        return int(self._db.execute(query).fetchone()[0])
 
     def records(self, group: int) -> Iterator[Record]:
         """Yield the last change of each key, in key order."""

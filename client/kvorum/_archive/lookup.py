@@ -1,4 +1,4 @@
-"""Find the store, the cluster and the segment for an ARCHIVE argument and a time."""
+"""Find the store and the clusters for an ARCHIVE argument, and the segment for a time."""
 
 import importlib.util
 import re
@@ -35,14 +35,14 @@ class NotCovered(ArchiveError):
 
 def is_archive(location: str) -> bool:
     """Return whether `location` names an archive, and not a backup file."""
-    location, _ = _split_run(location)
+    location, _ = split_run(location)
     is_path = location not in ("", "-")
     if URL.match(location):
         return True
     return is_path and expand_home(location).is_dir()
 
 
-def _split_run(location: str) -> tuple[str, int | None]:
+def split_run(location: str) -> tuple[str, int | None]:
     found = RUN.fullmatch(location)
     return (found["folder"], int(found["start"])) if found else (location, None)
 
@@ -192,7 +192,7 @@ class Index:
 
         Raise `NotCovered`, `Damaged`, or `InvalidArchive` if a run must be chosen.
         """
-        runs = [(last, numbers) for last, numbers in self._runs() if run in (None, last.run_start)]
+        runs = [(last, numbers) for last, numbers in self.runs() if run in (None, last.run_start)]
         # Each run has at most one candidate: its first segment that ends at or after the time. If
         # that segment also starts after the time, the run has a gap there.
         firsts = (self._first_reaching(time_us, numbers) for _, numbers in runs)
@@ -294,7 +294,7 @@ class Index:
         has_gap = any(one.since_us == one.time_us for one in (header, segment.header))
         return None if has_gap else segment.header
 
-    def _runs(self) -> list[tuple[SegmentHeader, list[int]]]:
+    def runs(self) -> list[tuple[SegmentHeader, list[int]]]:
         """Return each run's last undamaged segment and its numbers, in the order of writing."""
         numbers = self.numbers
         runs = []
@@ -368,31 +368,3 @@ class Index:
 
 def _gap_shows(header: SegmentHeader, time_us: int) -> bool:
     return any(period.start_us < time_us < period.end_us for period in header.gap_times)
-
-
-def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
-    """Return the segment for `time_us`, or the latest. `location` must select one cluster."""
-    if time_us is None:
-        index = Index(only_archive(location))
-        return index, index.latest()
-    folder, run = _split_run(location)
-    index = Index(only_archive(folder))
-    return index, index.at(time_us, run)
-
-
-def only_archive(location: str) -> Archive:
-    archives = open_archives(location)
-    # The requested time cannot select the cluster: a test cluster may cover a time at which the
-    # production cluster has a gap, and the newest cluster may be an empty one that started after
-    # the disks were lost.
-    if len(archives) > 1:
-        choices = " or ".join(map(_describe, archives))
-        raise InvalidArchive(f"{location} holds several clusters; give {choices}")
-    return archives[0]
-
-
-def _describe(archive: Archive) -> str:
-    try:
-        return f"{archive.location} (until {time_text(Index(archive).newest.time_us)})"
-    except Damaged:
-        return f"{archive.location} (damaged)"

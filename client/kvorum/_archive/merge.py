@@ -18,7 +18,7 @@ from kvorum._archive.leases import Leases, Origin
 from kvorum._archive.objects import Archive, Show, show_nothing
 from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
-from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader, BackupUsers
 from kvorum_proto.wire.backup_file import (
     BackupReader,
     BackupWriter,
@@ -31,6 +31,8 @@ BLOCK_BYTES = 1 << 20
 
 Blocks = list[tuple[int, int]]
 """The number of items and of bytes in each block."""
+ChooseUsers = Callable[[BackupUsers, BackupUsers], BackupUsers]
+"""Receives the users at the restored time and at the next save, and returns those of the backup."""
 
 
 class _DamagedBase(Damaged):
@@ -52,19 +54,24 @@ class Merge:
     """See `SelectedChanges`."""
     span: SegmentHeader | None = None
     """One header for `target` and adjacent segments. If set, it is the source of the keys."""
+    choose_users: ChooseUsers | None = None
 
     @property
     def _source(self) -> SegmentHeader:
         return self.span or self.target
 
-    def write(self, file: BinaryIO, warn: Callable[[str], None]) -> None:
-        """Write the backup. `warn` reports omitted changes, uncertain TTLs and a damaged base."""
+    def write(self, file: BinaryIO, warn: Callable[[str], None]) -> int:
+        """Write the backup. Return how many revisions it lacks below those that it states.
+
+        `warn` reports omitted changes, uncertain TTLs and a damaged base.
+        """
         base = self._source.base
         while True:
             try:
                 with scratch_errors(self.scratch):
-                    self._write(base, BackupWriter(file.write), warn)
-                    return file.flush()
+                    dropped = self._write(base, BackupWriter(file.write), warn)
+                    file.flush()
+                    return dropped
             except _DamagedBase as damage:
                 if (previous := self.archive.previous_base(base)) is None:
                     raise
@@ -72,7 +79,7 @@ class Merge:
                 base = previous
                 file.truncate(file.seek(0))
 
-    def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:
+    def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> int:
         # If `time_us` is the end of the segment, the revisions up to `start` are known to precede
         # that time, so they are restored even if a wrong clock has dated them later.
         is_end = self.time_us == self._source.time_us
@@ -114,7 +121,8 @@ class Merge:
                     "after its next save"
                 )
             self._write_groups(writer, groups, changes.leases, spool)
-        writer.finish()
+            writer.finish()
+            return changes.count_dropped_revisions()
 
     def _collect(self, base: ArchiveBase, changes: SelectedChanges) -> list[SegmentHeader]:
         """Fill `changes`, and return the last two headers with a catalog.
@@ -162,6 +170,7 @@ class Merge:
 
     def _header(self, header: BackupHeader, catalogs: Sequence[SegmentHeader]) -> BackupHeader:
         header.created_ms = self.time_us // 1000
+        header.is_final = False  # the cluster may have accepted writes again after a final base
         last_saved = None
         for segment in catalogs:
             header.level = max(header.level, segment.catalog.level)
@@ -178,6 +187,11 @@ class Merge:
             header.ClearField("users")
             if last_saved.HasField("users"):
                 header.users.CopyFrom(last_saved.users)
+        if self.choose_users:
+            saved = catalogs[-1].catalog.users if catalogs else header.users
+            users = self.choose_users(header.users, saved)
+            if users != header.users:
+                header.users.CopyFrom(users)
         return header
 
     def _position(self, saved: BackupGroup, log_times: dict[int, int]) -> BackupGroup:

@@ -6,16 +6,17 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cache, partial
 from pathlib import Path
 from typing import BinaryIO
 
 from kvorum._archive.changes import KeyFilter
-from kvorum._archive.lookup import Index, locate, time_text
+from kvorum._archive.clusters import locate
 from kvorum._archive.merge import Merge, scratch_errors
-from kvorum._archive.objects import Show, revision_max, show_nothing
+from kvorum._archive.objects import Show, show_nothing
+from kvorum._archive.sequel import Sequel
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.text.times import from_microseconds, to_microseconds
-from kvorum_proto.wire.backup_file import BackupReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,25 +29,10 @@ class ArchivedState:
     """The path or URL of the cluster's folder in the archive: `ARCHIVE/CLUSTER_ID`."""
     cluster: str
     """The cluster's id in hexadecimal."""
-    last_revision: int
-    """The highest revision in the whole archive."""
-    _index: Index
-
-    def users(self) -> BackupUsers:
-        """Return the users, roles and revoked certificates in `file`."""
-        header = BackupReader(self.file, self.source).header
-        self.file.seek(0)
-        return header.users
-
-    def latest_users(self, warn: Callable[[str], None]) -> BackupUsers:
-        """Return the same for the last undamaged segment, or raise `ArchiveError`."""
-        newest = self._index.newest
-        if newest.number < self._index.numbers[-1]:
-            warn(
-                f"revocations and changes of users after {time_text(newest.time_us)} cannot be "
-                "listed, because the archive is damaged; repeat them from your audit log"
-            )
-        return self._index.archive.catalog(newest).users
+    dropped_revisions: int
+    """How many revisions `file` lacks below those that it states."""
+    sequel: Callable[[], Sequel]
+    """Reads on the first call, because a revert does not need the other clusters."""
 
 
 @contextmanager
@@ -57,10 +43,11 @@ def archived_state(
     scratch: Path | None = None,
     show: Show = show_nothing,
     history_of: KeyFilter | None = None,
+    choose_users: Callable[[Sequel, BackupUsers, BackupUsers], BackupUsers] | None = None,
 ) -> Iterator[ArchivedState]:
     """Yield the state at `to`, or the latest, in a temporary file in the directory `scratch`.
 
-    See `Merge.write` for `warn`, and `SelectedChanges` for `history_of`.
+    See `Merge.write` for `warn`, `SelectedChanges` for `history_of`, and `ChooseUsers`.
     """
     time_us = None if to is None else to_microseconds(to)
     index, target = locate(location, time_us)
@@ -73,16 +60,18 @@ def archived_state(
     elif to:
         span = index.with_named_changes(target, time_us)
     archive = index.archive
+    sequel = cache(partial(Sequel.read, index))
+    choose = (lambda *users: choose_users(sequel(), *users)) if choose_users else None
     with ExitStack() as kept:
         # After a failed write, closing the file fails too, so that must happen in `scratch_errors`.
         # After a successful write, `kept` takes over the file for the caller's block.
         with scratch_errors(scratch), ExitStack() as stack:
             file = stack.enter_context(tempfile.TemporaryFile(dir=scratch))
-            Merge(archive, target, time_us, scratch, show, history_of, span).write(file, warn)
+            merge = Merge(archive, target, time_us, scratch, show, history_of, span, choose)
+            dropped = merge.write(file, warn)
             kept.push(stack.pop_all())
         file.seek(0)
         time = from_microseconds(time_us)
         if isinstance(file.raw, io.FileIO):
             file.raw.name = f"{location} at {time.isoformat()}"  # for error messages
-        last_revision = revision_max(index.newest)
-        yield ArchivedState(file, time, archive.location, archive.cluster, last_revision, index)
+        yield ArchivedState(file, time, archive.location, archive.cluster, dropped, sequel)

@@ -40,20 +40,41 @@ class ArchivedSelection:
 
     async def changes(self, limit: int = 0) -> AsyncIterator[Change]:
         """Yield up to `limit` changes (0 for all), newest first. Warn about missing periods."""
-        from kvorum._archive.change_search import ChangeSearch
-        from kvorum._archive.lookup import Index, is_archive, only_archive
+        from kvorum._archive.clusters import search_order
+        from kvorum._archive.lookup import is_archive, time_text
 
         if not await in_daemon_thread(lambda: is_archive(self.location)):
             raise InvalidRequest(
                 f"{self.location} is not an archive; only the directory or the URL of "
                 "'kvorum backup follow' has a history"
             )
-        index = await in_daemon_thread(lambda: Index(only_archive(self.location)))
+        since_us, until_us = _time_us(self.since), _time_us(self.until)
+        has_revision = any(bound and isinstance(bound, int) for bound in (self.since, self.until))
+        indexes = await in_daemon_thread(
+            lambda: search_order(self.location, since_us, until_us, has_revision=has_revision)
+        )
         name = self.namespace + self.key
-        if len(index.newest.groups) > 1:
+        if any(len(index.newest.groups) > 1 for index in indexes):
             self._reject_revisions(name)
-        for warning in await in_daemon_thread(lambda: list(self._uncovered(index, name))):
+        for warning in await in_daemon_thread(lambda: list(self._uncovered(indexes, name))):
             warn_application(warning)
+        count = 0
+        announced = indexes[0]
+        for index in indexes:
+            async for change in self._search(index, name):
+                if index is not announced:
+                    announced = index
+                    warn_application(
+                        f"the changes up to {time_text(index.newest.time_us)} belong to the "
+                        f"earlier cluster {index.archive.location}; a restore may have undone them"
+                    )
+                yield change
+                count += 1
+                if count == limit:
+                    return
+
+    async def _search(self, index: "Index", name: bytes) -> AsyncIterator[Change]:
+        from kvorum._archive.change_search import ChangeSearch
 
         def matches(key: bytes) -> bool:
             if self.is_prefix and not name:
@@ -62,7 +83,6 @@ class ArchivedSelection:
 
         search = ChangeSearch(index, matches, _time_us(self.since), _time_us(self.until))
         batches = search.batches()
-        count = 0
         while batch := await in_daemon_thread(lambda: next(batches, None)):
             for warning in batch.warnings:
                 warn_application(warning)
@@ -70,30 +90,28 @@ class ArchivedSelection:
                 if self._accepts(change):
                     change.item.key = change.item.key.removeprefix(self.namespace)
                     yield group, change
-                    count += 1
-                    if count == limit:
-                        return
 
-    def _uncovered(self, index: "Index", name: bytes) -> Iterator[str]:
+    def _uncovered(self, indexes: list["Index"], name: bytes) -> Iterator[str]:
         """Yield warnings for bounds outside the archive.
 
         A time before the start of the archive is omitted, because `ChangeSearch` reports it.
         """
         from kvorum._archive.lookup import time_text
 
-        location = index.archive.location
-        newest = index.newest
-        position = partition_of(name, len(newest.groups))
         if isinstance(self.since, int) and self.since:
-            oldest = index.archive.first_readable(index.numbers)
+            first = indexes[-1]
+            oldest = first.archive.first_readable(first.numbers)
+            position = partition_of(name, len(first.newest.groups))
             after = oldest.header.groups[position].after if oldest else 0
             # Revision 1 is the empty state.
             if max(2, self.since) <= after:
-                yield f"{location} starts at revision {after + 1}"
+                yield f"{first.archive.location} starts at revision {after + 1}"
+        location = indexes[0].archive.location
+        newest = indexes[0].newest
 
         def is_after_end(bound: int | datetime) -> bool:
             if isinstance(bound, int):
-                return bound > newest.groups[position].through
+                return bound > newest.groups[partition_of(name, len(newest.groups))].through
             return to_microseconds(bound) > newest.time_us
 
         if any(is_after_end(bound) for bound in (self.since, self.until) if bound):

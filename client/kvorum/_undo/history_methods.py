@@ -63,7 +63,7 @@ class HistoryMethods(KeyValue):
             value, even if it is older than the retained history.
 
         Raises:
-            ArchiveError: The archive is unreadable, or holds several clusters.
+            ArchiveError: The archive is unreadable, or holds several clusters for one time.
             Compacted: `since` is before the retained history, or compaction repeatedly discarded
                 the revisions that were being searched.
             SeveralPartitions: A bound is a revision and the prefix spans partitions.

@@ -7,7 +7,7 @@ import asyncio
 import inspect
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 from typing import BinaryIO, NamedTuple, TypeAlias
@@ -17,10 +17,8 @@ from kvorum._io.caller import Caller
 from kvorum._kv.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import RevertSelection
-from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.runtime.threads import in_daemon_thread
 from kvorum_proto.text.times import RelativeTime, from_microseconds, to_microseconds
-from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 ReadProgress: TypeAlias = Callable[[str, int, int | None], object]
 
@@ -73,36 +71,6 @@ def _is_archive(location: str) -> bool:
     return is_archive(location)
 
 
-def _changes(
-    location: str, matches: Callable[[bytes], bool], since_us: int, until_us: int
-) -> Iterator[HistoryEvent]:
-    """Yield the archived changes of the matching keys between two inclusive times."""
-    from kvorum._archive.change_search import ChangeSearch
-    from kvorum._archive.lookup import locate
-
-    index, target = locate(location, until_us)
-    # After a temporary read error, the restore would apply changes that this search has skipped.
-    required = range(target.base.first_segment, target.number + 1)
-    for batch in ChangeSearch(index, matches, since_us, until_us, required).batches():
-        yield from (change for _, change in batch.changes if since_us <= change.time_us <= until_us)
-
-
-def _preceding(location: str, matches: Callable[[bytes], bool], time_us: int) -> datetime:
-    """Like `target.preceding`, for the matching keys of an archive."""
-    named = {
-        change.author.transaction: change.author.started_us
-        for change in _changes(location, matches, time_us, time_us)
-        if change.author.transaction
-    }
-    first_us = time_us
-    if named:
-        started_us = min(time_us, *named.values()) - CLOCK_SKEW_US_MAX
-        for change in _changes(location, matches, started_us, time_us):
-            if change.author.transaction in named:
-                first_us = min(first_us, change.time_us)
-    return from_microseconds(first_us - 1)
-
-
 async def _read_archive(
     caller: Caller,
     location: str,
@@ -127,6 +95,7 @@ async def _read_archive(
         return key.startswith(namespace + selection.stem) and key[len(namespace) :] in selection
 
     def read() -> BackupState:
+        from kvorum._archive.named_changes import changes_between, preceding
         from kvorum._archive.state import archived_state
 
         warnings: list[str] = []
@@ -134,9 +103,9 @@ async def _read_archive(
         time_us = to_microseconds(point)
         history_of = None
         if target.is_before and not isinstance(point, RelativeTime):  # an age names no change
-            to = _preceding(location, matches, time_us)
+            to = preceding(location, matches, time_us)
             history_of = matches
-        elif target.is_preview and list(_changes(location, matches, time_us, time_us)):
+        elif target.is_preview and list(changes_between(location, matches, time_us, time_us)):
             text = from_microseconds(time_us).isoformat()
             warnings.append(f"the target includes the change at {text}; --before {text} undoes it")
         with archived_state(

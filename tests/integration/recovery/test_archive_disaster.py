@@ -16,8 +16,9 @@ import time
 import pytest
 
 from kvorum import KvorumError, PermissionDenied
+from kvorum._archive.clusters import locate
 from kvorum._archive.errors import ArchiveError
-from kvorum._archive.lookup import locate, time_text
+from kvorum._archive.lookup import time_text
 from kvorum._archive.state import archived_state
 from kvorum_proto.text.times import from_microseconds
 from tests.integration.support.archive import contents, now_us

@@ -5,8 +5,8 @@ import io
 
 import pytest
 
+from kvorum._archive.clusters import locate
 from kvorum._archive.leases import decode_lease
-from kvorum._archive.lookup import locate
 from kvorum._archive.merge import Merge
 from kvorum_proto.wire.backup_file import BackupLease, BackupReader, LeasesBlock
 from tests.integration.support.archive import Site, now_us

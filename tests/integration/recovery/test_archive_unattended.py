@@ -5,7 +5,8 @@ from contextlib import suppress
 
 import pytest
 
-from kvorum._archive.lookup import NotCovered, locate
+from kvorum._archive.clusters import locate
+from kvorum._archive.lookup import NotCovered
 from kvorum._archive.objects import Archive
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
@@ -74,7 +75,7 @@ async def test_return_to_a_disk_snapshot_leaves_a_gap(tmp_path, writes, is_relea
     with pytest.raises(NotCovered, match="has a gap"):
         site.state(inside)
     with archived_state(str(site.root), None, site.warnings.append) as state:
-        assert state.last_revision >= lost.revision
+        assert state.sequel().last_revision >= lost.revision
 
 
 async def test_running_follower_notices_a_disk_snapshot(tmp_path):

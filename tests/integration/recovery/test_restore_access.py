@@ -1,24 +1,15 @@
-"""A restore to a time lists the later changes of access, as commands that repeat them."""
-
-import asyncio
-import io
-import itertools
-import json
-import subprocess
-import sys
+"""A restore to a time requires a choice if access was withdrawn later, and applies it."""
 
 import pytest
 
 from kvorum._archive.lookup import time_text
-from kvorum_cli.commands.access_changes import AccessChanges, access_changes
-from kvorum_cli.commands.restore import _report_undone
-from kvorum_cli.main import run
+from kvorum_cli.commands.access_changes import AccessChanges, access_changes, with_latest_access
+from kvorum_cli.exits import Exit
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.command_pb2 import Grant, Role, User
+from kvorum_proto.command_pb2 import User
 from tests.integration.support.archive import Site
-from tests.kit.certificates import Authority
+from tests.integration.support.restores import restore, restored_cluster
 from tests.kit.cluster import running_cluster
-from tests.kit.local_node import local_node
 
 ODD = "-o'dd\\  $(name)"
 
@@ -52,110 +43,91 @@ async def change_access(kv):
     await kv.add_user("bob", roles=["new"])
 
 
-def words_of(command):
-    """Return the arguments that sh passes to ``kvorum``."""
-    script = f"kvorum() {{ printf '%s\\0' \"$@\"; }}; {command}"
-    output = subprocess.run(["sh", "-c", script], capture_output=True, check=True).stdout
-    return output.decode(errors="surrogateescape").split("\0")[:-1]
+WITHDRAWN = {
+    "the password of user ann was changed or removed",
+    "the password of user dan was changed or removed",
+    "user ann lost the role old",
+    "user bob lost the role app",
+    "user leaver was removed",
+    "role old was removed",
+    "role app lost the capability backup",
+    "role app lost write access to all keys",
+    "certificate 4F1C of 'dan; $(x)' was revoked",
+}
 
 
-async def test_listed_commands_repeat_the_later_changes(tmp_path, capsys, monkeypatch):
-    def restore(data, *options):
-        arguments = ["backup", "restore", str(site.root), "--data", str(tmp_path / data)]
-        capsys.readouterr()
-        code = run([*arguments, "-o", "json", *options])
-        out, error = capsys.readouterr()
-        assert code == 0, error
-        return json.loads(out)["later_access"], error
+async def access_of(kv):
+    accounts = await kv.accounts()
+    return accounts.users, accounts.roles, accounts.revoked_certificates
 
-    for name in ("old", "new"):
-        (tmp_path / name).mkdir()
-    async with running_cluster(tmp_path / "old", 1) as cluster, cluster.client() as kv:
+
+async def archive_changes(tmp_path):
+    """Return the site, a time before the changes, and the access before and after them."""
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
         site = Site(kv, tmp_path / "archive")
         await set_up(kv)
         follower = await site.follower()
         await site.write(follower, "0")
         to = time_text(await site.write(follower, "1"))
+        earlier = await access_of(kv)
         await change_access(kv)
         for value in "234":  # the last segments do not repeat the users
             await site.write(follower, value)
-        wanted = await kv.accounts()
+        return site, to, {"restored": earlier, "latest": await access_of(kv)}
 
-    later, error = restore("earlier", "--to", to)
-    assert later["withdrawn"][0] == "kvorum cert revoke --serial 4F1C  # 'dan; $(x)'"
-    assert {"kvorum user passwd ann", "kvorum user remove leaver --delete-keys"} < {
-        *later["withdrawn"]
-    }
-    assert "kvorum role grant new --to ann" in later["granted"]
-    commands = later["commands"]
-    assert commands == [*later["withdrawn"], *later["granted"]]
-    assert [line[2:] for line in error.splitlines() if line.startswith("  ")] == commands
 
-    async with running_cluster(tmp_path / "new", 1) as cluster, cluster.client() as kv:
-        await set_up(kv)
-        for command in commands:
-            words = words_of(command)
-            if words == ["user", "passwd", "ann"]:
-                monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"second\n")))
-                words += ["--new-password-file", "-"]
-            assert await asyncio.to_thread(run, ["--endpoints", cluster.endpoints, *words]) == 0
-        repeated = await kv.accounts()
-        assert (repeated.users, repeated.roles) == (wanted.users, wanted.roles)
-        assert [revoked.serial for revoked in repeated.revoked_certificates] == ["4F1C"]
+async def test_restore_after_withdrawn_access_requires_and_applies_a_choice(tmp_path):
+    site, to, wanted = await archive_changes(tmp_path)
+    for options in (("--data", tmp_path / "new"), ("--dry-run",)):
+        refused = restore(site.root, "--to", to, *options)
+        assert refused.returncode == Exit.REFUSED
+        assert "--access latest" in refused.stderr
+        assert "\x1b" not in refused.stderr
+        withdrawn, _, granted = refused.stderr.partition("granted later")
+        assert {line.strip() for line in withdrawn.splitlines()} > WITHDRAWN
+        assert "user ann got the role new" in granted
+    assert not (tmp_path / "new").exists()
 
-    assert restore("latest")[0] == {"withdrawn": [], "granted": [], "commands": []}
+    for choice, access in wanted.items():
+        options = ("--to", to, "--access", choice)
+        async with restored_cluster(tmp_path / choice, site.root, *options) as (_, kv):
+            assert (await kv.get("k")).value == b"1"
+            assert await access_of(kv) == access
+    assert restore(site.root, "--data", tmp_path / "end").returncode == 0
+
+
+async def test_restore_with_unreadable_later_access_requires_a_choice(tmp_path):
+    site, to, _ = await archive_changes(tmp_path)
+
+    def attempt(name, *options):
+        return restore(site.root, "--to", to, "--data", tmp_path / name, *options)
+
+    without_users = attempt("a", "--without-users").stderr
+    assert "certificate 4F1C" in without_users
+    assert "leaver" not in without_users
 
     *_, changed, _, last = site.files("segments")
     last.write_bytes(b"corrupt")
-    certificates, error = restore("damaged end", "--to", to, "--without-users")
-    assert (certificates["withdrawn"], certificates["granted"]) == (commands[:1], commands[-1:])
-    assert "cannot be listed" in error
+    partial = attempt("b", "--access", "latest")
+    assert partial.returncode == 0
+    assert "may be missing" in partial.stderr
 
     changed.write_bytes(b"corrupt")
-    unknown, error = restore("damaged users", "--to", to)
-    assert unknown is None
-    assert "cannot be listed" in error
+    for options in ((), ("--access", "latest")):
+        assert "are unreadable" in attempt("c", *options).stderr
+    assert attempt("c", "--access", "restored").returncode == 0
 
-
-def administered_by(name, number, role):
-    user = User(name=name, number=number, roles=[role])
-    return BackupUsers(enabled=True, users=[user], roles=[Role(name=role, capabilities=["users"])])
-
-
-async def test_commands_that_change_administrators_work_in_the_printed_order(tmp_path, capsys):
-    states = [
-        BackupUsers(),
-        administered_by("ann", 1, "first"),
-        administered_by("CORP\\dave", 2, "second"),
-        administered_by("CORP\\dave", 3, "third"),  # removed and added again
-    ]
-    authority = Authority(tmp_path / "certificates")
-    own = authority.node("n1")
-    options = {"tls_certificate": own.certificate, "tls_key": own.key, "tls_ca": own.ca}
-    user = authority.user("ann")
-    async with local_node(tmp_path / "n1", **options) as node:
-        for old, new in itertools.pairwise(states):
-            capsys.readouterr()
-            _report_undone(access_changes(old, new, without_users=False))
-            for line in capsys.readouterr().err.splitlines():
-                if name := line.partition("as the user ")[2].removesuffix(":"):
-                    user = authority.user(name)
-                elif line.startswith("  "):
-                    words = ["--endpoints", node.config.listen, "--tls-ca", user.ca]
-                    words += ["--tls-certificate", user.certificate, "--tls-key", user.key]
-                    assert await asyncio.to_thread(run, [*words, *words_of(line)]) == 0, line
-            accounts = node.core.manager.directory.catalog.accounts
-            (expected,) = new.users
-            assert accounts.enabled
-            assert list(accounts.users) == [expected.name]
-            assert list(accounts.roles) == accounts.users[expected.name].roles == expected.roles
+    site.files("segments")[-2].write_bytes(b"corrupt")  # no readable segment has the changes
+    hidden = attempt("d")
+    assert hidden.returncode == Exit.REFUSED
+    assert "may have been withdrawn" in hidden.stderr
 
 
 @pytest.mark.parametrize(
     ("is_enabled", "changes"),
     [
-        (True, AccessChanges(withdrawn_last=["kvorum auth enable"])),
-        (False, AccessChanges(granted=["kvorum auth disable"])),
+        (True, AccessChanges(withdrawn=["auth was enabled"])),
+        (False, AccessChanges(granted=["auth was disabled"])),
     ],
 )
 def test_switching_auth_is_listed(is_enabled, changes):
@@ -163,7 +135,11 @@ def test_switching_auth_is_listed(is_enabled, changes):
     assert access_changes(old, new, without_users=False) == changes
 
 
-def test_key_with_a_zero_byte_gets_no_shell_command():
-    old = BackupUsers(roles=[Role(name="r", grants=[Grant(key=b"a\0b", read=True)])])
-    changes = access_changes(old, BackupUsers(roles=[Role(name="r")]), without_users=False)
-    assert changes.withdrawn == [r"# in Python: kv.revoke('r', key=b'a\x00b', read=True)"]
+def test_latest_user_with_the_number_of_an_earlier_owner_gets_a_new_number():
+    def users(**numbers):
+        members = [User(name=name, number=number) for name, number in numbers.items()]
+        return BackupUsers(users=members, last_number=max(numbers.values()))
+
+    result = with_latest_access(users(ann=1, eve=2), users(ann=1, joe=3), users(ann=1, bob=2, cy=3))
+    assert {user.name: user.number for user in result.users} == {"ann": 1, "bob": 4, "cy": 5}
+    assert (result.last_number, result.kept_owners) == (5, [2, 3])

@@ -118,8 +118,9 @@ async def test_revert_from_archive_of_another_cluster_warns(kv, archive, tmp_pat
         with pytest.warns(Warning, match="archive of another cluster"):
             await other.revert("k", from_backup=archive, to=good)
         await archive_mistake(other, archive)
-        with pytest.raises(ArchiveError, match="several clusters"):
+        with pytest.warns(Warning, match="archive of another cluster"):
             await other.revert("k", from_backup=archive, to=good)
+        assert (await other.get("k")).value == b"good"
 
 
 async def test_hung_archive_blocks_neither_the_event_loop_nor_cancellation(kv, archive):

@@ -10,8 +10,9 @@ from contextlib import asynccontextmanager, nullcontext
 import pytest
 
 from kvorum._archive.archiver import Archiver
+from kvorum._archive.clusters import locate
 from kvorum._archive.inspection import inspect_archive
-from kvorum._archive.lookup import locate, open_archives
+from kvorum._archive.lookup import open_archives
 from kvorum._archive.merge import Merge
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.options import Options

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum import InvalidRequest, WrongCluster
 from kvorum._archive.errors import InvalidArchive
-from kvorum._archive.lookup import NotCovered, only_archive
+from kvorum._archive.lookup import NotCovered, open_archives
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import DirectoryStore
@@ -163,7 +163,7 @@ def test_archive_without_digests_has_a_gap_only_after_a_disk_snapshot(run, has_s
         site = Site(site.kv, site.root / "of release 0.5")
         await save(site)
         (path,) = site.files("segments")
-        header = only_archive(str(site.root)).segment(1).header
+        header = open_archives(str(site.root))[0].segment(1).header
         for field in ("change_digest", "log_origin_us"):
             header.groups[0].ClearField(field)
         with path.open("wb") as file:
@@ -446,7 +446,7 @@ async def follow_with_wrong_clocks(cluster, site, errors):
 def test_wrong_clocks_do_not_shorten_the_retention(run, errors):
     async def program(cluster, site):
         await follow_with_wrong_clocks(cluster, site, errors)
-        assert oldest_needed(only_archive(str(site.root)), 3600_000_000) == 1
+        assert oldest_needed(open_archives(str(site.root))[0], 3600_000_000) == 1
 
     run(program)
 
@@ -458,7 +458,7 @@ def test_segments_that_are_dated_in_the_future_expire(run):
         for _ in range(3):
             await site.write(follower, "4")
             await asyncio.sleep(20)
-        assert oldest_needed(only_archive(str(site.root)), 10_000_000) > 11
+        assert oldest_needed(open_archives(str(site.root))[0], 10_000_000) > 11
 
     run(program)
 

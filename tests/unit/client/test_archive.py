@@ -14,8 +14,9 @@ from kvorum._archive.change_feed import Cut
 from kvorum._archive.change_search import ChangeSearch
 from kvorum._archive.changes import SelectedChanges
 from kvorum._archive.clocks import was_clock_set
+from kvorum._archive.clusters import locate
 from kvorum._archive.errors import ArchiveError, InvalidArchive
-from kvorum._archive.lookup import Index, NotCovered, is_archive, locate
+from kvorum._archive.lookup import Index, NotCovered, is_archive
 from kvorum._archive.objects import Archive, ArchiveSegment, segment_name
 from kvorum._archive.s3_store import S3Store, reason_of
 from kvorum._archive.segment_file import SegmentReader, SegmentWriter
