@@ -63,7 +63,7 @@ async def test_limit_is_announced_and_raised(tmp_path, capfd):
 
 
 def restored(header, *options):
-    words = "file --data d --name n1 --initial-cluster n1=127.0.0.1:1 --token t --replicas 1"
+    words = "file --data d --name n1 --initial-cluster n1=127.0.0.1:1 --token t --revision-min 1"
     return _parse_arguments([*words.split(), *options]).bootstrap(header, b"")
 
 

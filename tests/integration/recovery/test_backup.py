@@ -170,7 +170,7 @@ async def test_partitioned_backup_is_consistent_and_restores_to_another_partitio
     assert {item.key.decode() for item in items} >= set(keys)
     data, port = tmp_path / "new", str(free_ports(1)[0])
     restoring = ["backup", "restore", str(file), "--data", str(data), "--base-port", port]
-    assert run([*restoring, "--partitions", "3"]) == 0
+    assert run([*restoring, "--partitions", "3", "--accept-loss"]) == 0
     started = up(data)
     assert started.returncode == 0, started.stderr
     try:
@@ -265,6 +265,7 @@ async def test_restored_nodes_start_with_the_options_from_before_a_node_was_adde
     first, added = cluster.nodes
     for node in cluster.nodes:
         arguments = ["--name", node.name, "--initial-cluster", cluster.initial, "--token", "t"]
+        arguments += ["--revision-min", "1"]
         assert run(["backup", "restore", str(path), "--data", str(node.data), *arguments]) == 0
     try:
         first.start("--initial-cluster", f"n1={first.address}")
@@ -283,6 +284,7 @@ async def test_restored_nodes_form_a_cluster_only_with_the_same_token(
 
     def restore(name: str, token: str) -> None:
         arguments = ["--name", name, "--initial-cluster", cluster.initial, "--token", token]
+        arguments += ["--revision-min", "1"]
         data = ["--data", str(tmp_path / name)]
         assert run(["backup", "restore", str(path), *data, *arguments]) == 0
 
@@ -468,6 +470,7 @@ def test_interrupted_restore_leaves_no_files(tmp_path: Path, when: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "output"),
     [
+        (["--name", "n1", "--initial-cluster", "n1=h:1", "--token", "t"], 2, "same fencing tokens"),
         (["--name", "n1"], 2, "--name, --initial-cluster and --token must be given together"),
         (["--nodes", "0"], 2, "must be from 1 to 15"),
         (["--replicas", "2"], 2, "1 nodes cannot hold 2 replicas"),
@@ -477,7 +480,7 @@ def test_interrupted_restore_leaves_no_files(tmp_path: Path, when: str) -> None:
             "apply only to a local cluster",
         ),
         (
-            ["--name", "n2", "--initial-cluster", "n1=h:1", "--token", "t"],
+            ["--name", "n2", "--initial-cluster", "n1=h:1", "--token", "t", "--revision-min=1"],
             2,
             "is not listed in --initial-cluster",
         ),
@@ -502,7 +505,7 @@ def test_restore_progress_is_reported_in_file_bytes(
 ) -> None:
     shown: list[tuple[str, int, int | None]] = []
     restored = restore_one(
-        Options(file=saved[0], revision_bump=5),
+        Options(file=saved[0], revision_min=5),
         tmp_path / "n1",
         "n1",
         "n1=127.0.0.1:7400",

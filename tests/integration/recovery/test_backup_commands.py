@@ -17,25 +17,21 @@ from tests.unit.server.offline.restore_setup import command, file_of
 pytestmark = pytest.mark.slow
 
 KVORUM = (sys.executable, "-c", "from kvorum_cli.main import main; main()")
-ONE_MACHINE = ("--name", "n1", "--initial-cluster", "n1=127.0.0.1:7400", "--token", "t")
+ONE_MACHINE = ("--name=n1", "--initial-cluster=n1=127.0.0.1:7400", "--token=t", "--revision-min=1")
 
 
-@pytest.mark.parametrize(
-    ("options", "warnings"),
-    [(ONE_MACHINE, 1), (("--nodes", "2", "--revision-bump", "5"), 1), ((), 0)],
-)
-def test_restore_warns_once_unless_revisions_start_at_the_clock(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: tuple[str, ...], warnings: int
+@pytest.mark.parametrize("options", [("--nodes", "2", "--revision-bump", "5"), ()])
+def test_each_restore_of_a_file_starts_at_a_higher_revision(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: tuple[str, ...]
 ) -> None:
-    file = file_of(tmp_path / "a.kvb")
-    restore = ["backup", "restore", str(file), "--data", str(tmp_path / "new"), *options]
-    assert run([*restore, "--output", "json"]) == 0
-    output = capsys.readouterr()
-    assert set(json.loads(output.out)) == {"data", "nodes", "cluster_id", "items", "revisions"}
-    lines = output.err.splitlines()
-    assert len(lines) == warnings
-    assert all(line.startswith("kvorum: warning: ") for line in lines)
-    assert all("without --revision-min reuses fencing tokens" in line for line in lines)
+    file, revisions = file_of(tmp_path / "a.kvb"), []
+    for name in ("first", "second"):
+        restore = ["backup", "restore", str(file), "--data", str(tmp_path / name), *options]
+        assert run([*restore, "--output", "json"]) == 0
+        output = capsys.readouterr()
+        assert not output.err
+        revisions.append(json.loads(output.out)["revisions"]["1"])
+    assert revisions[1] > revisions[0] + 1000
 
 
 @pytest.mark.parametrize("subcommand", ["backup save", "export"])

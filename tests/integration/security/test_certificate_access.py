@@ -189,6 +189,7 @@ async def test_revocation_survives_restart_verify_and_restore(
     await stop(node)
     node.data = tmp_path / "restored"
     arguments = ["--data", str(node.data), "--name", "n1", "--token", "once", *options]
+    arguments += ["--revision-min", "1"]
     arguments += ["--initial-cluster", single.initial]
     restored = await asyncio.to_thread(run_program, SERVER, "restore", str(file), *arguments)
     assert restored.returncode == 0, restored.stderr

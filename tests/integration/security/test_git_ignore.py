@@ -53,6 +53,7 @@ async def test_data_directory_is_ignored_and_accepts_a_restore_once_emptied(proj
     assert untracked() == ["n1.log"]
 
     machine = ["--name", "n1", "--initial-cluster", "n1=127.0.0.1:7400", "--token", "t"]
+    machine += ["--revision-min", "1"]
     for data, options in (("n1", machine), ("n1", []), ("new", [])):
         await asyncio.to_thread(subprocess.run, f"rm -rf {data}/*", shell=True, check=True)
         restore = ["backup", "restore", backup, "--data", data, *options]

@@ -158,6 +158,7 @@ async def test_restored_backup_includes_users(tmp_path: Path) -> None:
     restored = GuardedCluster(tmp_path / "new", 1)
     (node,) = restored.nodes
     arguments = ["--data", str(node.data), "--name", node.name, "--token", "once"]
+    arguments += ["--revision-min", "1"]
     result = await asyncio.to_thread(
         run_program, SERVER, "restore", str(file), *arguments, "--initial-cluster", restored.initial
     )

@@ -126,5 +126,5 @@ def bootstrap_record(data: Path) -> Bootstrap:
 def command(directory: Path, *more: str) -> list[str]:
     return [
         *(str(directory / "a.kvb"), "--data", str(directory / "n1"), "--name", "n1"),
-        *("--initial-cluster", CLUSTER, "--token", "t", *more),
+        *("--initial-cluster", CLUSTER, "--token", "t", "--revision-min", "0", *more),
     ]

@@ -142,7 +142,10 @@ def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
     second = BackupGroup(group=2, revision=500, index=600, term=2)
     groups = (GROUP, second)
     file_of(tmp_path / "a.kvb", items, partitions=2, groups=groups, leases=leases, prefix=b"other ")
-    report = restore(restore_options(tmp_path, partitions=3, revision_bump=1000), ignore_progress)
+    report = restore(
+        restore_options(tmp_path, partitions=3, revision_bump=1000, accepts_loss=True),
+        ignore_progress,
+    )
     assert report["items"] == 20
     assert report["revisions"] == {"1": 1500, "2": 1500, "3": 1500}
     assert bootstrap_record(tmp_path / "n1").partitions == 3
@@ -333,29 +336,6 @@ def test_subcommand_prints_progress_and_result_as_json(
 
 
 @pytest.mark.parametrize(
-    ("more", "condition"),
-    [((), "without --revision-min"), (("--revision-min", "500"), "with the same --revision-min")],
-)
-def test_subcommand_warns_of_reused_fencing_tokens(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...], condition: str
-) -> None:
-    file_of(tmp_path / "a.kvb")
-    assert main(command(tmp_path, *more)) == 0
-    (line,) = capsys.readouterr().err.splitlines()
-    assert line.startswith("kvorum-server: warning: ")
-    assert f"{condition} reuses fencing tokens" in line
-
-
-@pytest.mark.parametrize("partitions", [1, 2])
-def test_subcommand_warns_of_later_writes_if_the_partitions_change(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], partitions: int
-) -> None:
-    file_of(tmp_path / "a.kvb")
-    assert main(command(tmp_path, "--partitions", str(partitions))) == 0
-    assert ("stop the clients before you save" in capsys.readouterr().err) == (partitions == 2)
-
-
-@pytest.mark.parametrize(
     ("more", "code", "report"),
     [
         ((), 1, "a.kvb is not a kvorum backup"),
@@ -387,7 +367,7 @@ def test_invalid_input_gives_one_line_error(
 
 def test_options_that_are_missing_are_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="--token"):
-        main(command(tmp_path)[:-2])
+        main(command(tmp_path)[:-2, "--revision-min", "1"])
 
 
 @pytest.mark.parametrize(("with_users", "owners"), [(True, {2: {5}}), (False, {})])
