@@ -66,10 +66,8 @@ services:
     command:
       - |
         if kvorum --output json user list | grep -q '"enabled": true'; then exit; fi
-        kvorum role add monitoring
-        kvorum role grant monitoring --capability status
         kvorum user list | grep -q prometheus ||
-          kvorum user add prometheus --role monitoring --certificate
+          kvorum user add prometheus --capability status --certificate
         kvorum auth enable --admin admin
     volumes: ["tls:/tls:ro"]
     restart: on-failure

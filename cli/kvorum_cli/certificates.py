@@ -207,6 +207,26 @@ def make_user(
     force: bool = False,
     now: datetime | None = None,
 ) -> IssuedCertificate:
+    files = _user_files(directory, name, force=force)
+    usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+    return _make(files, name, usages, None, days=days, force=force, now=now)
+
+
+def check_new_user(directory: Path, name: str) -> None:
+    """Raise Stop if `make_user` would fail, without writing a file."""
+    files = _user_files(directory, name, force=True)
+    _authority(directory, datetime.now(UTC))
+    if path := _first_existing(files):
+        raise Stop(
+            Exit.REFUSED,
+            f"{path} exists; to keep that certificate, pass --certificate instead of "
+            "--new-certificate, or choose another name",
+        )
+    if not os.access(directory, os.W_OK):
+        raise Stop(Exit.REFUSED, f"cannot write to {directory}; correct its permissions")
+
+
+def _user_files(directory: Path, name: str, *, force: bool) -> Files:
     fits = 0 < len(name.encode(errors="replace")) <= USER_NAME_BYTES_MAX
     if not fits or not name.isprintable() or name.strip() != name:
         raise Stop(
@@ -214,9 +234,7 @@ def make_user(
             f"{name!r} is not a valid user name: use 1 to {USER_NAME_BYTES_MAX} bytes, without "
             "leading or trailing spaces",
         )
-    files = _leaf_files(directory, re.sub("[/:]", "_", name), force=force)
-    usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
-    return _make(files, name, usages, None, days=days, force=force, now=now)
+    return _leaf_files(directory, re.sub("[/:]", "_", name), force=force)
 
 
 def make_browser_file(files: Files) -> str:
@@ -460,12 +478,13 @@ def _alternative_names(certificate: x509.Certificate) -> list[str]:
 
 def _target_files(directory: Path, stem: str, *, force: bool) -> Files:
     files = Files(directory, stem)
-    if force:
-        return files
-    for path in (files.certificate, files.key, files.browser):
-        if os.path.lexists(path):
-            raise _exists(path)
+    if not force and (path := _first_existing(files)):
+        raise _exists(path)
     return files
+
+
+def _first_existing(files: Files) -> Path | None:
+    return next(filter(os.path.lexists, (files.certificate, files.key, files.browser)), None)
 
 
 def _leaf_files(directory: Path, name: str, *, force: bool) -> Files:

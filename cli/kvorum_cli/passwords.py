@@ -9,6 +9,11 @@ import click
 from kvorum_proto.credentials.password_file import read_password_file, read_password_from
 
 STANDARD_INPUT = "-"
+NEW_PASSWORD_FILE = "--new-password-file"
+
+
+def read_new_password(user: str, file: str | None) -> str:
+    return read_password(file, NEW_PASSWORD_FILE, f"New password of {user}", is_new=True)
 
 
 def read_password(file: str | None, option: str, prompt: str, *, is_new: bool = False) -> str:

@@ -11,7 +11,7 @@ rule_files:
 scrape_configs:
   - job_name: kvorum
     scheme: https
-    # The certificate of a user with the capability `status`: kvorum cert client prometheus.
+    # The certificate of a user with the capability `status`; see docs/operate/deploy.md.
     # To include all queues, name this user in the nodes' option queue_metrics_users.
     tls_config:
       ca_file: /tls/ca.pem

@@ -102,12 +102,12 @@ def ca(directory: Path, days: int, force: bool) -> None:
     the chain up to its root. Distribute only your CA's certificate, because the root would also
     admit certificates from other CAs.
     """
-    _require_cryptography()
+    require_cryptography()
     from kvorum_cli.certificates import make_ca
 
     made = make_ca(directory, days=days, force=force)
     if settings().json:
-        write_json(_json_issued(made))
+        write_json(json_issued(made))
         return
     option = (
         "" if directory == Path(CERTIFICATES_DEFAULT) else f" --directory {as_typed(directory)}"
@@ -139,7 +139,7 @@ def node(name: str, hosts: tuple[str, ...], directory: Path, days: int, force: b
     NAME must match the node's --name. The certificate is also valid for localhost, 127.0.0.1 and
     ::1, so that operators can connect locally. It never expires later than the CA.
     """
-    _require_cryptography()
+    require_cryptography()
     from kvorum_cli.certificates import LOCAL_HOSTS, make_node
 
     made = make_node(directory, name, hosts, days=days, force=force)
@@ -173,11 +173,14 @@ def client(name: str, browser: bool, directory: Path, days: int, force: bool) ->
     The cluster authenticates a client that presents it as the user NAME. To open the dashboard,
     import NAME.p12 into the browser with the printed password, and ca.pem as an authority.
     """
-    _require_cryptography()
+    require_cryptography()
     from kvorum_cli.certificates import make_browser_file, make_user
 
     made = make_user(directory, name, days=days, force=force)
-    password = make_browser_file(made.files) if browser else ""
+    print_user_certificate(made, days, make_browser_file(made.files) if browser else "")
+
+
+def print_user_certificate(made: IssuedCertificate, days: int, password: str = "") -> None:
     _print_issued(made, days, password)
     if not settings().json:
         write_line("use it in a shell:")
@@ -198,7 +201,7 @@ def show(file: Path) -> None:
 
     Prints the subject, validity period, hosts and issuer of each one. FILE may be '-'.
     """
-    _require_cryptography()
+    require_cryptography()
     from kvorum_cli.certificates import Certificate, read_certificates
 
     found = [Certificate.of(certificate) for certificate in read_certificates(file)]
@@ -248,7 +251,7 @@ def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
             raise click.UsageError(str(error)) from None
     if file is None or serial is not None:
         raise click.UsageError("give either FILE or --serial")
-    _require_cryptography()
+    require_cryptography()
     from kvorum_cli.certificates import Certificate, read_certificates
 
     found = Certificate.of(read_certificates(file)[0])
@@ -327,7 +330,7 @@ def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> Non
     files = made.files
     if settings().json:
         browser = {"browser": str(files.browser), "browser_password": password} if password else {}
-        write_json({**_json_issued(made), **browser})
+        write_json({**json_issued(made), **browser})
     else:
         write_line(f"{files.certificate}: {describe_certificate(made.certificate)}")
     if password and not settings().json:
@@ -344,7 +347,7 @@ def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> Non
         write_note(f"the certificate expires with {made.files.ca}: create a new CA before then")
 
 
-def _json_issued(made: IssuedCertificate) -> dict[str, object]:
+def json_issued(made: IssuedCertificate) -> dict[str, object]:
     files = made.files
     return {
         **_json_certificate(made.certificate),
@@ -366,7 +369,7 @@ def _json_certificate(certificate: Certificate) -> dict[str, object]:
     }
 
 
-def _require_cryptography() -> None:
+def require_cryptography() -> None:
     if importlib.util.find_spec("cryptography") is None:
         raise Stop(
             Exit.REFUSED, "this command needs the server extra: pip install 'kvorum[server]'"

@@ -13,10 +13,12 @@ from typing import Any
 import click
 
 from kvorum import Accounts, AsyncClient, Grant, Identity
+from kvorum_cli.commands.user_add import add
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals import FIRST_KEY, TO_THE_END
-from kvorum_cli.passwords import read_password
+from kvorum_cli.passwords import NEW_PASSWORD_FILE, read_new_password
 from kvorum_cli.settings import (
+    CAPABILITIES,
     Command,
     CommandGroup,
     call,
@@ -35,10 +37,8 @@ from kvorum_cli.views.table import console, print_renderables, table_of
 from kvorum_proto.text.quoting import as_typed
 from kvorum_proto.text.shorten import shorten
 
-CAPABILITIES = ("members", "backup", "users", "status")
 ADMIN = "admin"
 """The role with all permissions."""
-NEW_PASSWORD_FILE = "--new-password-file"
 
 
 @click.group(cls=CommandGroup)
@@ -65,33 +65,7 @@ def auth(context: click.Context) -> None:
 # --- Users ---
 
 
-def _new_password_option(help: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    return click.option(NEW_PASSWORD_FILE, "file", metavar="PATH", help=help)
-
-
-@user.command(
-    cls=Command,
-    examples="""
-    kvorum user add ann --role admin
-    kvorum user add billing --role billing --certificate
-    kvorum user add ann --new-password-file ./password
-    """,
-)
-@click.argument("name")
-@click.option(
-    "--role", "roles", metavar="ROLE", multiple=True, help="Assign a role; may be repeated."
-)
-@click.option(
-    "--certificate", is_flag=True, help="Set no password; use 'kvorum cert client NAME' instead."
-)
-@_new_password_option("Read the password from a file, '-' for standard input.")
-def add(name: str, roles: tuple[str, ...], certificate: bool, file: str | None) -> None:
-    """Add a user and prompt for the password."""
-    if certificate and file is not None:
-        raise click.UsageError(f"give either --certificate or {NEW_PASSWORD_FILE}, not both")
-    password = None if certificate else _new_password(name, file)
-    call(lambda client: client.add_user(name, password=password, roles=roles), name)
-    _print_result(f"user {name} added", {"added": name})
+user.add_command(add)
 
 
 @user.command(
@@ -104,7 +78,12 @@ def add(name: str, roles: tuple[str, ...], certificate: bool, file: str | None) 
 )
 @click.argument("name", required=False)
 @click.option("--none", is_flag=True, help="Remove the password; only a certificate will work.")
-@_new_password_option("Read the password from a file, '-' for standard input.")
+@click.option(
+    NEW_PASSWORD_FILE,
+    "file",
+    metavar="PATH",
+    help="Read the password from a file, '-' for standard input.",
+)
 def passwd(name: str | None, none: bool, file: str | None) -> None:
     """Change a user's password, by default your own.
 
@@ -119,7 +98,7 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
                 "cannot tell whose password to change, because your credentials name no user; give "
                 "NAME or --user"
             )
-    password = None if none else _new_password(name, file)
+    password = None if none else read_new_password(name, file)
     call(lambda client: client.set_password(name, password), name)
     _print_result(f"password of {name} {'removed' if none else 'changed'}", {"changed": name})
 
@@ -582,10 +561,6 @@ def _show(lines: Sequence[str], fields: dict[str, object]) -> None:
         write_json(fields)
     else:
         write_line("\n".join(lines))
-
-
-def _new_password(name: str, file: str | None) -> str:
-    return read_password(file, NEW_PASSWORD_FILE, f"New password of {name}", is_new=True)
 
 
 def _print_result(line: str, fields: dict[str, object]) -> None:

@@ -4,11 +4,12 @@ This module imports only small modules and those that ``import kvorum`` has alre
 archive is in ``internals.archive``, so that the other commands start without it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 
-from kvorum import AsyncClient, ClusterStatus, Fence, Job, Lock
+from kvorum import AsyncClient, ClusterStatus, Fence, Grant, Job, Lock
 from kvorum._archive.errors import ArchiveIOError, InvalidArchive
+from kvorum._cluster.members import _change
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
@@ -20,6 +21,7 @@ from kvorum._recipes.queues.info import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
 from kvorum._undo.reach import undo_since
 from kvorum._undo.sources import revision_hint
+from kvorum_proto.command_pb2 import ChangeRole, Submission
 
 __all__ = [
     "CATALOG_GROUP",
@@ -34,6 +36,7 @@ __all__ = [
     "before_prepared_deletes",
     "delete_atomically",
     "fence_context",
+    "grant_atomically",
     "has_expired",
     "prefix_end",
     "readable_point",
@@ -73,6 +76,16 @@ def script_fence(held: Lock | Job) -> Fence:
 def has_expired(lock: Lock) -> bool:
     """Return whether the acquired `lock` was lost because it could not be renewed in time."""
     return not lock.held and lock._taken().kept_lease.is_overdue
+
+
+async def grant_atomically(
+    client: AsyncClient, role: str, grants: Iterable[Grant], capabilities: Iterable[str]
+) -> None:
+    """Like `client.grant`, for several ranges in one change."""
+    change = ChangeRole(name=role, capabilities_granted=capabilities)
+    for one in grants:
+        change.granted.add(key=one.key, range_end=one.range_end, read=one.read, write=one.write)
+    await _change(client._caller, Submission(change_role=change), None)
 
 
 async def status_at(client: AsyncClient, endpoints: Sequence[str], timeout: float) -> ClusterStatus:

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_cli.commands.users import ADMIN, CAPABILITIES
+from kvorum_cli.commands.users import ADMIN
 from kvorum_cli.main import run
+from kvorum_cli.settings import CAPABILITIES
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
 

@@ -12,9 +12,8 @@ async def deploy(site: Site) -> None:
     """Start three nodes with TLS, auth and two partitions, and then the application."""
     systemd = Section("deploy.md", "systemd")
     await site.sh(systemd.command("cert ca"))
-    for user in (ADMINISTRATOR, APPLICATION):
-        await site.sh(systemd.command("cert client", {"ann": user}))
-        site.copy(["ca.pem", f"{user}.pem", f"{user}.key"], site.home(user))
+    await site.sh(systemd.command("cert client", {"ann": ADMINISTRATOR}))
+    _hand_out_certificate(site, ADMINISTRATOR)
     site.machines = [await site.new_machine() for _ in range(3)]
     for machine in site.machines:
         machine.configure(initial_cluster=site.initial_cluster, partitions=2)
@@ -22,13 +21,16 @@ async def deploy(site: Site) -> None:
         machine.start()
     await site.healthy()
     await site.sh(systemd.command("auth enable"))
-    async with site.client() as kv:
-        await kv.add_role("application")
-        await kv.grant("application", everything=True, read=True, write=True)
-        await kv.add_user(APPLICATION, roles=["application"])
+    examples = {"add billing": f"add {APPLICATION}", "--prefix billing/": "--everything"}
+    await site.sh(Section("security.md", "Key permissions").command("user add", examples))
+    _hand_out_certificate(site, APPLICATION)
     await site.application.start(site.endpoints, await site.level())
     await site.application.advance()
     await site.save_backup()
+
+
+def _hand_out_certificate(site: Site, user: str) -> None:
+    site.copy(["ca.pem", f"{user}.pem", f"{user}.key"], site.home(user))
 
 
 async def roll_back_and_upgrade(site: Site) -> None:
