@@ -48,9 +48,9 @@ def make_secret(directory: Path, context_namespace: str, *arguments: str) -> Any
     return yaml.safe_load(result.stdout)
 
 
-def write_secret(directory: Path) -> None:
-    """Create certificates for four pods and unpack them into ``tls/``, as in a pod."""
-    secret = make_secret(directory, "other", "4", NAMESPACE)
+def write_secret(directory: Path, pods: int = 4) -> None:
+    """Create certificates for `pods` pods and unpack them into ``tls/``, as in a pod."""
+    secret = make_secret(directory, "other", str(pods), NAMESPACE)
     assert (secret["kind"], secret["metadata"]["name"]) == ("Secret", "kvorum-tls")
     assert "ca.key" not in secret["data"]
     (directory / "tls").mkdir()

@@ -61,12 +61,11 @@ class Pods:
         self._dns = dns
         self.nodes: list[NodeProcess] = []
 
-    def add(self) -> NodeProcess:
-        """Start the next pod."""
+    def add(self, *overlay: str) -> NodeProcess:
+        """Start the next pod, with the additional options `overlay`."""
         number = len(self.nodes)
         name, host = f"kvorum-{number}", f"127.0.0.{number + 1}"
-        self._dns.rows[f"{name}.kvorum.{DOMAIN}", "A"] = [host]
-        self._dns.rows.setdefault((SERVICE, "SRV"), []).append(f"0 33 7400 {name}.kvorum.{DOMAIN}.")
+        self.publish(f"{name}.kvorum", host)
         container = self._container(name)
         variables = environment_of(container, name)
         options = [
@@ -75,10 +74,18 @@ class Pods:
             if variable.startswith("KVORUM_") and variable != "KVORUM_ENDPOINTS"
         ]
         options += [expand(word, variables) for word in container["args"]]
-        node = NodeProcess(name, Location(f"{host}:7400"), self._directory, options)
-        node.start()
+        node = NodeProcess(name, Location(f"{host}:7400"), self._directory, [*options, *overlay])
         self.nodes.append(node)
+        self.list_in_service(self.nodes)
+        node.start()
         return node
+
+    def publish(self, name: str, host: str) -> None:
+        """Resolve `name` in the namespace to the address `host`."""
+        self._dns.rows[f"{name}.{DOMAIN}", "A"] = [host]
+
+    def list_in_service(self, nodes: list[NodeProcess]) -> None:
+        self._dns.rows[SERVICE, "SRV"] = [f"0 33 7400 {one.name}.kvorum.{DOMAIN}." for one in nodes]
 
     async def ready(self) -> None:
         """Wait until all pods pass their readiness probes."""
