@@ -156,6 +156,7 @@ class Client(Blocking[AsyncClient]):
     watch = plain(AsyncClient.watch, BlockingWatch)
     view = factory(AsyncClient.view, BlockingView)
     backup = blocking(AsyncClient.backup)
+    resume_writes = blocking(AsyncClient.resume_writes)
     compact = blocking(AsyncClient.compact)
     reclaim_space = blocking(AsyncClient.reclaim_space)
     current_revision = blocking(AsyncClient.current_revision)

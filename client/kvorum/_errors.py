@@ -45,7 +45,7 @@ class Unavailable(KvorumError):
     """No node could serve the request before its deadline. The request was not applied.
 
     A call that makes several writes, such as `put_many` or `delete_range`, may have applied some of
-    them if it raises `Busy` or `DiskFull`.
+    them if it raises `Busy`, `ClusterFrozen` or `DiskFull`.
     """
 
 
@@ -58,6 +58,12 @@ class Busy(Unavailable):
 class DiskFull(Unavailable):
     """The cluster's disks are full, or its storage quota is exceeded. Reads and deletes work;
     writes resume when space is freed.
+    """
+
+
+class ClusterFrozen(Unavailable):
+    """The cluster rejects writes because of a final backup. Reads work. Connect to the restored
+    cluster, or retry after `AsyncClient.resume_writes`.
     """
 
 
@@ -310,6 +316,7 @@ _ERROR_TYPES: dict[int, type[KvorumError]] = {
     wire.REQUEST_ID_REUSED: InvalidRequest,
     wire.REQUEST_IDS_FULL: Busy,
     wire.FENCE_LOST: LeaseLost,
+    wire.FROZEN: ClusterFrozen,
     wire.NOT_LEADER: Unavailable,
     wire.BUSY: Busy,
     wire.UNAVAILABLE: Unavailable,

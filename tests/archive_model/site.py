@@ -38,14 +38,15 @@ def seconds_text(time_us):
 class Site:
     """A cluster, by default of one node. The faults affect only its first node, `node`.
 
-    `leader_error` and `follower_error` are clock errors in seconds.
+    `leader_error` and `follower_error` are clock errors in seconds. `changes` override fields of
+    the simulator's ``Options``.
     """
 
-    def __init__(self, seed, partitions, name=b"production", nodes=1):
+    def __init__(self, seed, partitions, name=b"production", nodes=1, **changes):
         # Auth requires the TLS options. The simulator never opens these files.
         tls = {"tls_certificate": "node.pem", "tls_key": "key", "tls_ca": "ca"}
         config = replace(QUIET_CONFIG, **tls)
-        options = scripted_options(nodes=nodes, config=config, partitions=partitions)
+        options = scripted_options(nodes=nodes, config=config, partitions=partitions, **changes)
         self._setup = ProcessCluster(seed, options)
         self._cluster = self._setup.cluster
         self._cluster.bootstrap.cluster_id = name.ljust(16)
@@ -56,7 +57,14 @@ class Site:
         self.node = self.nodes[0]
         # The simulator's checkers would report a return to a disk snapshot as a lost write.
         self.node.is_copy = nodes == 1
-        self._cluster.turn_finished = lambda *_: self.after_turn()
+        check_turn = self._cluster.turn_finished
+
+        def turn_finished(node, effects):
+            if nodes > 1:
+                check_turn(node, effects)
+            self.after_turn()
+
+        self._cluster.turn_finished = turn_finished
         self.kv = None
         """The client of the program that `run` runs."""
         self.after_turn = lambda: None

@@ -74,6 +74,7 @@ backup.add_command(unfollow)
     cls=Command,
     examples="""
     kvorum backup save nightly.kvb
+    kvorum backup save last.kvb --final
     kvorum backup save nightly.kvb --from n3 --force
     set -o pipefail; kvorum backup save - | gzip > new.gz && mv new.gz nightly.kvb.gz
     """,
@@ -89,12 +90,18 @@ backup.add_command(unfollow)
     metavar="GROUP",
     help="Save this permanently lost partition as empty; may be repeated.",
 )
+@click.option(
+    "--final", is_flag=True, help="Freeze the cluster first, so that no write is missing."
+)
 @click.option("--force", is_flag=True, help="Overwrite an existing file.")
-def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None:
+def save(file: Path, source: str, without: tuple[int, ...], final: bool, force: bool) -> None:
     """Save all keys and values to FILE.
 
     The cluster keeps serving requests. The file contains a consistent snapshot of the cluster,
     including every write that was acknowledged before the backup started.
+
+    With --final, the cluster rejects all writes from now on, even after a restart, until 'kvorum
+    cluster resume'. A save that fails before FILE is complete ends its own freeze.
 
     If FILE is '-', the backup goes to standard output and the summary to standard error.
     """
@@ -112,6 +119,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
         summary = call(
             lambda client: client.backup(
                 opened,
+                final=final,
                 source=source,
                 without=without,
                 progress=lambda items, size_bytes: show(items_text(items), size_bytes, None),
@@ -124,6 +132,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
             {
                 "file": str(file),
                 "cluster_id": summary.cluster_id.hex(),
+                "final": final,
                 "items": summary.items,
                 "size_bytes": summary.size_bytes,
                 "revisions": {str(group): revision for group, revision in summary.revisions},
@@ -135,6 +144,8 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
             f"saved {items_text(summary.items)} at {revisions_text(dict(summary.revisions))} to "
             f"{'standard output' if is_stream else file}, {human_size(summary.size_bytes)}"
         )
+        if final:
+            line += "\nthe cluster is frozen: restore this backup, or run 'kvorum cluster resume'"
     if is_stream:
         write_stderr(line + "\n")
     else:
@@ -202,6 +213,7 @@ def _json_contents(file: Path, contents: BackupContents) -> dict[str, object]:
         "checksum": contents.checksum.hex(),
         "cluster_id": header.cluster_id.hex(),
         "created_ms": header.created_ms,
+        "final": header.is_final,
         "version": header.version,
         "protocol": header.protocol,
         "level": header.level,
@@ -234,6 +246,8 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     yield f"{name}: {extent} and undamaged, {human_size(contents.size_bytes)}, format {FORMAT}"
     yield f"saved     {created:%Y-%m-%d %H:%M:%S} UTC from kvorum {header.version}"
     yield f"cluster   {header.cluster_id.hex()}, {header.protocol}, {partitions}"
+    if header.is_final:
+        yield "final     has every write, unless 'kvorum cluster resume' was run afterwards"
     yield f"checksum  {contents.checksum.hex()}"
     yield ""
     columns = "{:<5}  {:>12}  {:>12}  {:>12}  {:>9}"

@@ -356,6 +356,25 @@ def feature_level(level: int | None) -> None:
     write_line(f"feature level {membership.level}{level_hint(membership)}")
 
 
+@cluster.command(cls=Command, examples="kvorum cluster resume")
+def resume() -> None:
+    """Accept writes again after 'backup save --final'.
+
+    Delete the final backup: it lacks the later writes, although it is still marked as final. Do not
+    resume a cluster whose clients have moved to a restored one.
+    """
+    was_frozen = call(lambda client: client.resume_writes())
+    if settings().json:
+        write_json({"was_frozen": was_frozen})
+    elif was_frozen:
+        write_line(
+            "the cluster accepts writes again; delete its final backup, because a restore of that "
+            "file would lose the writes from now on"
+        )
+    else:
+        write_line("nothing to resume: the cluster is not frozen")
+
+
 def level_hint(membership: Membership) -> str:
     """Return a hint on how to raise the feature level, or "" if no member supports a higher one."""
     newest = max((member.supported_level for member in membership.members), default=0)

@@ -48,6 +48,7 @@ from kvorum_cli.views.table import (
     print_renderables,
 )
 from kvorum_proto.text.quoting import as_typed
+from kvorum_proto.wire.rules import FROZEN_ALARM
 
 NO_PERMISSIONS_HINT = (
     "auth is enabled and you have no permissions: set KVORUM_USER and KVORUM_PASSWORD_FILE, or "
@@ -60,7 +61,7 @@ DOWN = "down"
 STARTING = "starting"
 RUNNING = "running"
 """The state of a node that is up, but whose status the CLI has no permission to read."""
-SERVING = (HEALTHY, "catching up", RUNNING)
+SERVING = (FROZEN_ALARM, HEALTHY, "catching up", RUNNING)
 STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGHUP")
 
 

@@ -25,6 +25,7 @@ from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
 from kvorum_cli.internals import CATALOG_GROUP
 from kvorum_cli.views.output import counted
 from kvorum_proto.text.amounts import human_size
+from kvorum_proto.wire.rules import FROZEN_ALARM
 
 HEALTHY = "healthy"
 CATCHING_UP_LAG = 1000
@@ -56,13 +57,13 @@ class NodeView:
     def state(self) -> str:
         if self.status is None:
             return self.problem or "unreachable"
-        if self.status.alarms:
+        if set(self.status.alarms) - {FROZEN_ALARM}:
             return "; ".join(self.status.alarms)
         if not self.status.groups or any(not group.leader for group in self.status.groups):
             return "no leader"
         if any(lag > CATCHING_UP_LAG for lag in self.status.lags(self.cluster).values()):
             return "catching up"
-        return HEALTHY
+        return FROZEN_ALARM if self.status.alarms else HEALTHY
 
     @property
     def groups(self) -> tuple[GroupStatus, ...]:

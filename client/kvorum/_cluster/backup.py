@@ -7,6 +7,9 @@ With several groups, this happens under a `global_read_lock`. All snapshots ther
 moment and contain only whole transactions. Writers wait for these few round trips; readers do not.
 The snapshots are copied after the lock is released.
 
+A final backup first freezes the cluster (see `freeze`). The global read lock then waits for the
+transactions that were already prepared, and nothing can change afterwards.
+
 If a node fails, the backup must restart, because no other node has a snapshot of the same moment.
 """
 
@@ -33,6 +36,7 @@ from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
 
+from kvorum._cluster.freeze import FinalBackup, resume
 from kvorum._cluster.status import cluster_status, endpoint_of, has_leaders, leader_of
 from kvorum._core.results import RANGE
 from kvorum._errors import (
@@ -107,6 +111,7 @@ class BackupMethods(KeyValue):
         self,
         file: BackupFile | str | os.PathLike[str],
         *,
+        final: bool = False,
         source: str = "",
         without: Collection[int] = (),
         progress: Callable[[int, int], None] | None = None,
@@ -125,6 +130,10 @@ class BackupMethods(KeyValue):
         Args:
             file: A path, or a file opened for binary writing. A path is created or replaced when
                 the backup is complete, and only its owner can read it.
+            final: Freeze the cluster first, so that the backup has every write that the cluster
+                ever acknowledges. Writes raise `ClusterFrozen` until `resume_writes` is called. If
+                the backup fails before its file is complete, it ends its own freeze. Requires
+                feature level 9, and the capability `members` in addition to `backup`.
             source: The name of the node to read from, such as a follower. A partition is read from
                 its leader if `source` is omitted or has no replica of that partition.
             without: The numbers (`Partition.group`) of permanently lost partitions. These
@@ -142,7 +151,8 @@ class BackupMethods(KeyValue):
             Busy: Concurrent backups would read more than `backup_streams_max` partitions from a
                 node.
             InvalidRequest: `source` is not a node, or `without` names a partition that does not
-                exist or is not lost.
+                exist or is not lost. With `final`: `without` is given, the feature level is too
+                low, or writes were resumed during the backup.
             OSError: The file cannot be written.
 
         Example::
@@ -154,16 +164,46 @@ class BackupMethods(KeyValue):
             summary = await kv.backup(file)
             assert summary.size_bytes == len(file.getvalue())
         """
-        async with _writing(file) as opened:
-            backup, summary = await _run_with_restarts(
-                partial(_Backup, self._caller, opened, source, without, progress, timeout), opened
+        if final and without:
+            raise InvalidRequest(
+                "a final backup cannot exclude a partition, because it must contain every write; "
+                "save an ordinary backup, and restore it with --accept-loss"
             )
-        if store is not None:
-            stored = await in_daemon_thread(store)
-            if inspect.isawaitable(stored):  # also for every callback of the blocking client
-                await stored
+        caller = self._caller
+        freeze = FinalBackup(caller, caller.seconds(timeout)) if final else None
+        async with contextlib.AsyncExitStack() as stack:
+            # The file is opened first, so that a wrong path does not interrupt the writes.
+            async with _writing(file) as opened:
+                if freeze is not None:
+                    await stack.enter_async_context(freeze.frozen())
+                new_backup = partial(
+                    _Backup, caller, opened, source, without, progress, timeout, freeze=freeze
+                )
+                backup, summary = await _run_with_restarts(new_backup, opened)
+            if store is not None:
+                stored = await in_daemon_thread(store)
+                if inspect.isawaitable(stored):  # also for every callback of the blocking client
+                    await stored
         await backup.confirm()
         return summary
+
+    async def resume_writes(self, *, timeout: Duration | None = None) -> bool:
+        """Accept writes again after a final backup. Requires the capability `members`.
+
+        **Delete the final backup.** It lacks the later writes, although it is still marked as
+        final. Leases and keys whose TTL has passed during the freeze expire now.
+
+        Args:
+            timeout: The timeout in seconds for each request.
+
+        Returns:
+            Whether the cluster was frozen.
+
+        Example::
+
+            assert not await kv.resume_writes()
+        """
+        return await resume(self._caller, self._caller.seconds(timeout))
 
 
 @contextlib.asynccontextmanager
@@ -247,7 +287,9 @@ class _Backup:
         drain: Callable[[], Awaitable[None]] | None = None,
         *,
         with_remaining: bool = False,
+        freeze: FinalBackup | None = None,
     ) -> None:
+        self._freeze = freeze
         self._drain = drain
         self._with_remaining = with_remaining
         self._caller = caller
@@ -284,6 +326,8 @@ class _Backup:
                 else:
                     others = [snapshot.start.group for snapshot in snapshots]
                     self._writer.group(_empty_replacement(group, others))
+        if self._freeze is not None:
+            await self._freeze.complete()
         checksum = self._writer.finish()
         # A full disk must fail the backup before the nodes record it as complete.
         if isinstance(self._file, io.IOBase):
@@ -385,8 +429,9 @@ class _Backup:
     async def _open_all(
         self, endpoints: dict[int, str], stack: contextlib.AsyncExitStack
     ) -> list[_Opened]:
-        # The snapshot of a single group is consistent without a lock.
-        if len(endpoints) == 1:
+        # The snapshot of a single group is consistent without a lock. A final backup needs the
+        # lock to wait for prepared transactions.
+        if len(endpoints) == 1 and self._freeze is None:
             ((group, endpoint),) = endpoints.items()
             return [await self._open_fresh(group, endpoint, stack)]
         async with global_read_lock(self._caller, list(endpoints), self._timeout):
@@ -423,6 +468,9 @@ class _Backup:
             chunk = await self._next(stream)
         if chunk.HasField("error"):
             raise from_wire(chunk.error)
+        # A replica can reach the revision and still lack a lease, whose grant has no revision.
+        if self._freeze is not None and chunk.start.group.index < self._freeze.indexes[group]:
+            raise Unavailable(f"{endpoint} lags behind its leader; back up from another node")
         return _Opened(endpoint, stream, chunk.start)
 
     async def _copy(self, opened: _Opened) -> None:
@@ -480,6 +528,11 @@ class _Backup:
         header.created_ms = time.time_ns() // 1_000_000
         header.omitted.SetInParent()
         header.omitted.groups.extend(sorted(self._without))
+        if self._freeze is not None:
+            header.is_final = True
+            # The source node's replica of the catalog may lag.
+            header.ClearField("users")
+            header.MergeFrom(self._freeze.header)
         self._cluster_id = header.cluster_id
         self._writer.begin(header)
         self.may_restart = not self._source and len(self._caller.dispatcher.addresses()) > 1

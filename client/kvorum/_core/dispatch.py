@@ -771,6 +771,11 @@ def _hides_outcome(call: Request, error: wire.Error) -> bool:
     if error.code == wire.LEASE_NOT_FOUND:
         # Without a session, the retry of a successful revocation gets this error.
         return call.session is None and call.arm == "lease_revoke"
+    if error.code == wire.FROZEN:
+        # Only a session or a request id finds the result of a copy from before the freeze. A
+        # repeated `decide` finds the stored outcome.
+        has_request_id = call.batch.submissions[0].HasField("request")
+        return call.session is None and not has_request_id and call.arm != "decide"
     # Sessions do not store these errors, so a retry can get one although an earlier copy was
     # applied. For example, the user may have lost the permission in between.
     if error.code == wire.RANGE_TOO_LARGE:

@@ -254,6 +254,7 @@ LEASE_KEEP_ALIVE: Decoder[Sequence[int]] = Decoder(
 )
 LEASE = Decoder("lease", _lease)
 LEASES = Decoder("leases", _leases)
+BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.backup_header)
 DONE: Decoder[None] = Decoder("done", lambda result: None)
 GET_AT: Decoder[tuple[int, Item | None]] = Decoder(
     "get", lambda result: (result.get.revision, _get(result))

@@ -29,3 +29,6 @@ def is_wrong_password(status: str, message: str) -> bool:
 
 CLOCK_SKEW_US_MAX = 5_000_000
 """The difference between two clocks, in microseconds, above which one of them counts as wrong."""
+
+FROZEN_ALARM = "frozen for a final backup: 'kvorum cluster resume' allows writes again"
+"""The alarm in the status of a node that has a frozen group."""

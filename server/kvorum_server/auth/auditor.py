@@ -124,6 +124,8 @@ class Auditor:
                 # An archiver reports its progress every few seconds. Only the deletion of a report,
                 # which has the time 0, is audited.
                 continue
+            if submission.HasField("freeze") and not submission.freeze.epoch:
+                continue  # it only reads the epoch
             result = Result.FromString(encoded)
             if group != CATALOG_GROUP and not self._is_audited(submission, result):
                 continue

@@ -71,7 +71,7 @@ def authorize_command(
             if compact.mode == compact.DELETE_HIDDEN and not compact.revision:
                 return authorize_capability(permissions, "members")
             return _write(permissions, *EVERYTHING)
-        case "hash_state":
+        case "freeze" | "hash_state":
             return authorize_capability(permissions, "members")
         case (
             "adopt_limits"
@@ -93,6 +93,7 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
         case (
             "add_member"
             | "drain_member"
+            | "freeze"
             | "hash_state"
             | "promote_member"
             | "raise_level"

@@ -18,6 +18,7 @@ their value. ``*`` marks a repeated part, and ``?`` an optional one::
     decided   not_after, transaction  -> outcome, stamp, primary, groups that have not finished
     meta      ""                      -> MetaRow
     meta      "cleared"               -> cleanup cursor
+    meta      "freeze"                -> epoch (see ``kvorum_server/freeze.py``)
     meta      "hidden"                -> revision (see ``versions/undo_history.py``)
     meta      "limits"                -> StoredLimits
     meta      "renewed"               -> stamp of the last keep-alive of a private lease

@@ -20,6 +20,7 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.runtime.clock import boot_time
+from kvorum_proto.wire.rules import FROZEN_ALARM
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of
 from kvorum_server.compilation import is_compiled
 from kvorum_server.config import UINT32_MAX, UINT64_MAX
@@ -254,6 +255,9 @@ def alarms(manager: "ReplicaManager", waiting_reason: str) -> list[str]:
         found.append(STALE_ACCOUNTS)
     if rejection := manager.space.status.quota_rejection:
         found.append(rejection)
+    machines = [catalog, *(replica.partition for replica in manager.replicas.values())]
+    if any(machine is not None and machine.freeze.is_frozen for machine in machines):
+        found.append(FROZEN_ALARM)
     if manager.bootstrap is None:
         found.append(waiting_reason)
     for group, replica in sorted(manager.replicas.items()):

@@ -37,6 +37,7 @@ from kvorum_proto.command_pb2 import (
     User,
 )
 from kvorum_server.cluster_limits import LIMITS_ROW, decode_limits
+from kvorum_server.freeze import EPOCH
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
     DECIDED_ROW,
@@ -81,6 +82,7 @@ from kvorum_server.storage.engine import Engine, space_prefix
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rows import (
+    FREEZE,
     KEY_END,
     PREFIX_BYTES,
     RENEWED,
@@ -268,6 +270,8 @@ class RowCheck:
     def _other_meta(self, rest: bytes, row: bytes) -> None:
         if rest == LIMITS_ROW:
             self._limits(row)
+        elif rest == FREEZE:
+            EPOCH.unpack(row)
         elif rest == RENEWED and STAMP.unpack(row)[0] > self._meta_row().stamp:
             raise InvalidRow("a key with a TTL was renewed after the last applied entry")
 

@@ -67,7 +67,7 @@ from kvorum_server.storage.record import (
 )
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.rows import HIDDEN, RENEWED, SWEEP, DamagedRows, MetaRow, Table
+from kvorum_server.storage.rows import FREEZE, HIDDEN, RENEWED, SWEEP, DamagedRows, MetaRow, Table
 from kvorum_server.storage.state_files import mirrored_with_repairs, mirrored_without
 from kvorum_server.types import CATALOG_GROUP, GroupId, HardState, SnapshotMeta
 
@@ -515,7 +515,7 @@ class Salvage:
         """Copy the rows of ``Table.META`` with point reads. Unlike a scan, such a read skips a
         corrupt file that does not contain the row.
         """
-        for suffix in (b"", HIDDEN, LIMITS_ROW, RENEWED):
+        for suffix in (b"", FREEZE, HIDDEN, LIMITS_ROW, RENEWED):
             try:
                 row = base.source.get(MetaRow.key(base.space) + suffix)
             except EngineDamage:

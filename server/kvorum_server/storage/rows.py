@@ -22,7 +22,7 @@ from kvorum_server.storage.errors import NewerFormat, StorageError
 ROWS_FORMAT: Final = 6
 """Incremented whenever the meaning of a row changes. See ``tests/scripts/mvcc/rows.txt``."""
 
-# The next four constants name rows of `Table.META`.
+# The next five constants name rows of `Table.META`.
 SWEEP: Final = b"sweep"
 """The row that lists the rest of a large delete (``kv/commands/sweep.py``)."""
 
@@ -31,6 +31,9 @@ HIDDEN: Final = b"hidden"
 
 RENEWED: Final = b"renewed"
 """The row with the log time of the last keep-alive of a key with a TTL."""
+
+FREEZE: Final = b"freeze"
+"""The row with the freeze epoch (``freeze.py``)."""
 
 CLEARED: Final = b"cleared"
 """The row that records how far compacted history has been deleted. Each replica deletes at its own

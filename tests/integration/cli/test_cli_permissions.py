@@ -69,6 +69,7 @@ CAPABILITY_COMMANDS = (
     ("status", "doctor"),
     ("status", "member list"),
     ("members", "cluster level"),
+    ("members", "cluster resume"),
     ("members", "cluster replicas 1"),
     ("status", "cluster limits"),
     ("members", "cluster limits leases_max=200000"),

@@ -188,7 +188,7 @@ NAMESPACED = {
 }
 CLUSTER_WIDE = {
     *("close", "endpoints", "status", "cluster_status", "compare_states", "backup", "compact"),
-    "reclaim_space",
+    *("reclaim_space", "resume_writes"),
     *("members", "membership", "add_member", "replace_member", "promote_member", "remove_member"),
     *("cancel_join", "set_replicas", "limits", "raise_limits"),
     *("drain_member", "move_member", "raise_level", "transfer_leadership", "partitions"),

@@ -6,7 +6,7 @@ from math import ceil, inf
 from typing import NamedTuple, TypeVar
 
 from kvorum._core.results import TXN, Decoder
-from kvorum._errors import DeadlineExceeded, Locked, Stopped, Unavailable
+from kvorum._errors import ClusterFrozen, DeadlineExceeded, Locked, Stopped, Unavailable
 from kvorum._io.caller import ignore_error
 from kvorum._io.logger import LOGGER
 from kvorum._kv.jobs import Completion
@@ -32,6 +32,7 @@ UNCOUNTED_MAX = 3
 """The number of interruptions of a job that do not count as failures. Without a limit, a job that
 always exceeds its worker's time limit would be delivered indefinitely.
 """
+FROZEN_PAUSE_SECONDS = 1.0
 RETRYING = "cannot take a job from the queue %s, retrying: %s"
 
 _CLAIMED: Decoder[wire.ClaimResult] = Decoder("claim", lambda result: result.claim)
@@ -62,7 +63,8 @@ def _stopped() -> Stopped:
 
 def _unavailable(error: Exception) -> Unavailable:
     # The application would take `DeadlineExceeded` for the end of its wait.
-    return Unavailable(f"could not take a job from the queue: {error}")
+    kind = ClusterFrozen if isinstance(error, ClusterFrozen) else Unavailable
+    return kind(f"could not take a job from the queue: {error}")
 
 
 class Wait:
@@ -118,6 +120,9 @@ class Claims:
                         raise _unavailable(error) from error
                     wait.begin()
                     wait.expire()
+                    if isinstance(error, ClusterFrozen):  # the job is offered again immediately
+                        LOGGER.error(RETRYING, wait.name, error)
+                        await asyncio.sleep(FROZEN_PAUSE_SECONDS)
                 self.expects_job = False
             wait.begin()
             if wait.stop is None:

@@ -111,6 +111,7 @@ class Validator:
             "add_jobs": self._add_jobs,
             "claim": self._claim,
             "compact": _always_valid,
+            "freeze": _always_valid,
             "hash_state": _always_valid,
             "session_open": _always_valid,
             "session_close": _always_valid,

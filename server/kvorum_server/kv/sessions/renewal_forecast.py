@@ -18,7 +18,8 @@ GENERATED_IDS_MAX = 1 << 32
 class RenewalForecast:
     """Follows the unapplied entries in order. It is valid until the next entry is applied."""
 
-    def __init__(self, leases: LeaseTable, applied_index: int) -> None:
+    def __init__(self, leases: LeaseTable, applied_index: int, *, is_frozen: bool) -> None:
+        self._may_be_frozen = is_frozen
         self.entries = 0
         """The number of unapplied entries that have been added."""
         self._leases = leases
@@ -41,6 +42,9 @@ class RenewalForecast:
         return [self._predict(stamp, command) for command in commands]
 
     def _predict(self, stamp: int, command: Submission) -> bytes:
+        self._may_be_frozen |= command.HasField("freeze")
+        if self._may_be_frozen:
+            return b""
         self._note_changes(command)
         if command.HasField("claim"):
             self._may_start.add(command.claim.lease)

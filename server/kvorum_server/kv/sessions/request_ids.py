@@ -48,6 +48,9 @@ FULL = encoded_error(
     f"try again later or without a request id, or {RAISE_REMEDY}",
 )
 
+UNSTORED_ERRORS: Final = (ErrorCode.LOCKED, ErrorCode.FENCE_LOST, ErrorCode.FROZEN)
+"""A retry after one of these errors runs the command again."""
+
 
 def check_request(submission: Submission, arm: str | None) -> None:
     """Raise Rejection if the request id of `submission` is malformed or not allowed there."""
@@ -194,7 +197,7 @@ class RequestIds:
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
-        if Result.FromString(result).error.code in (ErrorCode.LOCKED, ErrorCode.FENCE_LOST):
+        if Result.FromString(result).error.code in UNSTORED_ERRORS:
             return
         key = self._row_key(self._period, _name(request, user))
         if not self._counts_text and result.startswith(ERROR_TAG):

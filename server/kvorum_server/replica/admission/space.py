@@ -24,10 +24,11 @@ FREEING_COMMANDS = frozenset(
         "finish",
         "settle",
         "forget",
+        "freeze",
     }
 )
 """The commands that are accepted on a full disk: they free space, renew leases, end transactions,
-or manage the sessions that a client needs to delete keys.
+start or end a freeze, or manage the sessions that a client needs to delete keys.
 """
 
 
