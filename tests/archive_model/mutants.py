@@ -153,8 +153,8 @@ MUTANTS = (
     Mutant(omit_last_round, 1, "splits a transaction"),
     Mutant(ignore_prepared_transactions, 2, "splits a transaction"),
     Mutant(take_previous_end_for_floor, 0, "has a later transaction"),
-    Mutant(delete_needed_base, 6, "is rejected needlessly", Scenario),
-    Mutant(lose_raised_limits, 1, "has wrong settings", Scenario),
+    Mutant(delete_needed_base, 7, "is rejected needlessly", Scenario),
+    Mutant(lose_raised_limits, 5, "has wrong settings", Scenario),
     Mutant(lose_lease_owners, 1, "has a wrong lease", Scenario),
     Mutant(skip_idle_revocation, 1, "revocation in an idle cluster is not saved", Scenario),
 )

@@ -96,7 +96,7 @@ class Scenario:
         self._check_archive()
         self._check_latest()
         if has_neighbor:
-            self._check_choice_of_cluster()
+            self._check_choice_of_cluster(staging._start_us + 30 * SECOND)
         self._check_restored_cluster()
         return self._counts + self._faults.counts
 
@@ -229,9 +229,12 @@ class Scenario:
             return
         self._check_restore(self._location, None, [time_us])
 
-    def _check_choice_of_cluster(self):
+    def _check_choice_of_cluster(self, time_us):
+        """Check that the neighbor does not restore a time at which both clusters were archived."""
+        if self._store.saves()[0].shown_us > time_us:
+            return
         try:
-            self._check_restore(str(self._root), self._start_us, [])
+            self._check_restore(str(self._root), time_us, [])
         except InvalidArchive as error:
             assert self._location in str(error)  # noqa: PT017 - also runs without pytest
             self._counts["restores: rejected, several clusters"] += 1

@@ -156,6 +156,11 @@ def _during(
     found = [cluster for cluster in clusters if _intersects(cluster, since_us, until_us)]
     if any(later.start_us <= earlier.end_us for earlier, later in pairwise(found)):
         raise _several(location, " for that time", found)
+    for cluster in clusters:
+        # The expired segments of an unrelated cluster may have had the period too.
+        earlier = [one for one in found if one.start_us < cluster.start_us]
+        if cluster.oldest.number > 1 and not all(map(cluster.succeeds, earlier)):
+            raise _several(location, " that may have run at that time", [*earlier, cluster])
     if found:
         return found
     # The nearest cluster reports where the archive starts or ends.

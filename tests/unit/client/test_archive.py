@@ -17,6 +17,7 @@ from kvorum._archive.clocks import was_clock_set
 from kvorum._archive.clusters import locate
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.lookup import Index, NotCovered, is_archive
+from kvorum._archive.named_changes import changes_between
 from kvorum._archive.objects import Archive, ArchiveSegment, segment_name
 from kvorum._archive.s3_store import S3Store, reason_of
 from kvorum._archive.segment_file import SegmentReader, SegmentWriter
@@ -24,7 +25,6 @@ from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import Damaged, DirectoryStore
 from kvorum._archive.tail import NewBase, Tail, append
 from kvorum._archive.upkeep import DAY_US, inherited_keep_us
-from kvorum._undo.sources import _changes
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
@@ -192,9 +192,9 @@ def test_history_of_a_large_segment_is_complete_with_any_tmpdir(tmp_path, monkey
 
 def test_search_for_the_change_to_undo_skips_only_damage_after_its_time(tmp_path):
     location = archive_of(tmp_path, [(10, 10), (20, 20)]).location  # segment 2 lacks its change
-    assert list(_changes(location, bool, 10 * SECOND, 10 * SECOND)) == []
+    assert list(changes_between(location, bool, 10 * SECOND, 10 * SECOND)) == []
     with pytest.raises(Damaged, match="lacks revisions"):
-        list(_changes(location, bool, 15 * SECOND, 15 * SECOND))
+        list(changes_between(location, bool, 15 * SECOND, 15 * SECOND))
 
 
 @pytest.mark.parametrize("error", [-900, 900])
@@ -297,7 +297,7 @@ def test_unrecorded_retention_is_the_age_of_the_archive(tmp_path, age_days, keep
 
 @pytest.mark.parametrize("to", [[], ["--to", "1970-01-01T00:00:01Z"]])
 def test_restore_does_not_choose_between_clusters(tmp_path, capsys, to):
-    names = [archive_of(tmp_path, [(n, n)], str(n) * 32).location for n in (1, 2)]
+    names = [archive_of(tmp_path, [(1, n)], str(n) * 32).location for n in (1, 2)]
     assert run(["backup", "restore", str(tmp_path), "--data", str(tmp_path / "new"), *to]) == 2
     error = capsys.readouterr().err
     assert all(name in error for name in names)
@@ -356,7 +356,6 @@ def test_malformed_s3_variable_is_named(name, value, monkeypatch):
         ("inspect .", "without an archive"),
         ("restore . --data new --to 17", "not a revision; 'kvorum history --from-backup'"),
         ("restore . --data new --to 1800000000", "for a Unix time, write @1800000000"),
-        ("restore . --data new --revision-bump 5", "--revision-min"),
     ],
 )
 def test_bad_arguments_are_rejected(command, words, tmp_path, monkeypatch, capsys):
