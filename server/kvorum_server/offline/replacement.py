@@ -53,7 +53,7 @@ class Replacement:
     pending: PendingRestore | None
     """The result of an earlier restore or reset, if the node has not joined a cluster since."""
     cluster: Bootstrap
-    """The members, replicas and write quorum of the node's last cluster, as far as readable."""
+    """The node's last cluster with its current members and replicas, as far as it is readable."""
 
     @property
     def staging(self) -> Path:
@@ -119,7 +119,11 @@ def _stored_cluster(data: Path, disk: FileDisk) -> Bootstrap | None:
     if check.reading.state.bootstrap is None:
         return None
     bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
-    cluster = Bootstrap(write_quorum=bootstrap.write_quorum)
+    cluster = Bootstrap(
+        cluster_id=bootstrap.cluster_id,
+        recovered_from=bootstrap.recovered_from,
+        write_quorum=bootstrap.write_quorum,
+    )
     replica = check.replicas.get(CATALOG_GROUP)
     if replica is None or replica.state_lost or check.findings.kept:
         return cluster

@@ -154,6 +154,13 @@ async def test_lost_disks_use_the_configured_members(tmp_path):
         await check_restored(cluster)
 
 
+async def test_lost_disks_keep_the_replicas_of_the_backup(tmp_path):
+    async with saved_cluster(tmp_path, nodes=4) as cluster:
+        cluster.end()
+        shutil.rmtree(cluster.nodes[0].data)
+        assert "with 3 replicas" in restore(cluster.nodes[0], "--initial-cluster", cluster.initial)
+
+
 async def test_omitted_node_cannot_join_with_its_old_data(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         cluster.end()

@@ -314,7 +314,7 @@ def test_invalid_leases_are_rejected(
 # --- The subcommand ---
 
 
-@pytest.mark.parametrize(("more", "replicas"), [((), 5), (("--partitions", "2"), 3)])
+@pytest.mark.parametrize(("more", "replicas"), [((), 5), (("--partitions=2", "--accept-loss"), 3)])
 def test_default_replicas_are_those_of_a_new_cluster(tmp_path, more, replicas) -> None:
     file_of(tmp_path / "a.kvb")
     five = f"{CLUSTER},n4=127.0.0.1:7504,n5=127.0.0.1:7505"
