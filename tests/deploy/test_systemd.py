@@ -250,7 +250,7 @@ async def test_a_cluster_runs_as_the_units_start_it(machines: UnitCluster) -> No
 def documented_restore() -> list[str]:
     """Return the commands in the manual's steps for a restore on several machines."""
     page = (ROOT / "docs/operate/backup.md").read_text().replace("\\\n", " ")
-    section = page.partition("### Restore on several machines")[2].partition("\n### ")[0]
+    section = page.partition("\n## Restore\n")[2].partition("\n### ")[0]
     return re.findall(r"^ +# (.+)$", section, re.MULTILINE)
 
 
@@ -268,11 +268,10 @@ def run_as_root_on(machine: Path, commands: Sequence[str], directory: Path) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("machines", [1], indirect=True)
+@pytest.mark.parametrize("machines", [2], indirect=True)
 async def test_documented_restore_produces_a_cluster_that_the_unit_starts(
     machines: UnitCluster, tmp_path: Path
 ) -> None:
-    need("runuser")
     home = tmp_path / "root"
     home.mkdir(mode=0o700)
     async with machines.client() as kv:
@@ -280,19 +279,11 @@ async def test_documented_restore_produces_a_cluster_that_the_unit_starts(
         with (home / "nightly.kvb").open("wb") as file:
             await kv.backup(file)
         await kv.put("key", "lost")
-    stop, *steps, start = documented_restore()
-    assert (stop, start) == ("systemctl stop kvorum", "systemctl start kvorum")
+    _, restore, reset = documented_restore()
     machines.end()
     now = time.time_ns() // 1000
-    example = load(["--config", str(SYSTEMD / "kvorum.toml")], {})
-    for node, machine in zip(machines.nodes, machines.machines, strict=True):
-        commands = [
-            step.replace(example.initial_cluster, machines.initial).replace(
-                "--name n1", f"--name {node.name}"
-            )
-            for step in steps
-        ]
-        run_as_root_on(machine, [f"NOW={now}", *commands], home)
+    for command, machine in zip([restore, reset], machines.machines, strict=True):
+        run_as_root_on(machine, [command], home)
     machines.start()
     async with machines.client() as kv:
         item = await kv.get("key")

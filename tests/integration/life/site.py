@@ -18,7 +18,7 @@ from tests.kit.docs import completed
 ADMINISTRATOR, APPLICATION = "ann", "dan"
 """The users in the manual's examples."""
 
-AS_ROOT = re.compile(r"runuser -u kvorum -- |-o kvorum -g kvorum |/opt/kvorum/bin/")
+AS_ROOT = re.compile(r"runuser -u kvorum -- |/opt/kvorum/bin/")
 """The parts of a command that need the system user or the installation of a real machine."""
 EXAMPLE_VALUE = re.compile(r"10\.0\.\d\.\d|example\.org|(?<![\w/])/(etc|var|mnt|opt)/")
 TEST_MACHINE_PROBLEM = re.compile(r"slow|writes durable|MiB are free|open files|clock|stalled")

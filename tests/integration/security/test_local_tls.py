@@ -189,7 +189,7 @@ def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
 
 
 def test_user_with_a_certificate_can_use_a_restored_local_cluster(tmp_path: Path) -> None:
-    restore = Section("backup.md", "Restore")
+    restore = Section("backup.md", "Restore for a trial")
     port = free_ports(2)[0]
     log_in_as_ann = 'export KVORUM_TLS_CERTIFICATE="$files/ann.pem" KVORUM_TLS_KEY="$files/ann.key"'
     commands = [

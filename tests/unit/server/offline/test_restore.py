@@ -367,7 +367,7 @@ def test_invalid_input_gives_one_line_error(
 
 def test_options_that_are_missing_are_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="--token"):
-        main(command(tmp_path)[:-2, "--revision-min", "1"])
+        main([*command(tmp_path)[:-4], "--revision-min=1"])
 
 
 @pytest.mark.parametrize(("with_users", "owners"), [(True, {2: {5}}), (False, {})])
