@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from kvorum_proto import command_pb2 as kvorum__proto_dot_command__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19kvorum_proto/backup.proto\x12\tkvorum.v1\x1a\x1akvorum_proto/command.proto\"\xde\x02\n\x0c\x42\x61\x63kupHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x12\n\ncreated_ms\x18\x02 \x01(\x03\x12\x12\n\npartitions\x18\x03 \x01(\r\x12\r\n\x05level\x18\x04 \x01(\r\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x37\n\x08settings\x18\x06 \x03(\x0b\x32%.kvorum.v1.BackupHeader.SettingsEntry\x12\x0f\n\x07version\x18\x07 \x01(\t\x12%\n\x05users\x18\x08 \x01(\x0b\x32\x16.kvorum.v1.BackupUsers\x12+\n\x07omitted\x18\t \x01(\x0b\x32\x1a.kvorum.v1.BackupOmissions\x12\x10\n\x08replicas\x18\n \x01(\r\x12\x10\n\x08is_final\x18\x0b \x01(\x08\x1a/\n\rSettingsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"!\n\x0f\x42\x61\x63kupOmissions\x12\x0e\n\x06groups\x18\x01 \x03(\r\"\xc5\x01\n\x0b\x42\x61\x63kupUsers\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x1e\n\x05users\x18\x02 \x03(\x0b\x32\x0f.kvorum.v1.User\x12\x1e\n\x05roles\x18\x03 \x03(\x0b\x32\x0f.kvorum.v1.Role\x12\x13\n\x0blast_number\x18\x04 \x01(\x04\x12;\n\x14revoked_certificates\x18\x05 \x03(\x0b\x32\x1d.kvorum.v1.RevokedCertificate\x12\x13\n\x0bkept_owners\x18\x06 \x03(\x04\"y\n\x0b\x42\x61\x63kupGroup\x12\r\n\x05group\x18\x01 \x01(\r\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12\x1a\n\x12\x63ompacted_revision\x18\x03 \x01(\x03\x12\r\n\x05index\x18\x04 \x01(\x04\x12\x0c\n\x04term\x18\x05 \x01(\x04\x12\x10\n\x08log_time\x18\x06 \x01(\x04\"O\n\x0b\x42\x61\x63kupCount\x12\r\n\x05group\x18\x01 \x01(\r\x12\r\n\x05items\x18\x02 \x01(\x04\x12\x12\n\nitem_bytes\x18\x03 \x01(\x04\x12\x0e\n\x06leases\x18\x04 \x01(\x04\"7\n\rBackupTrailer\x12&\n\x06\x63ounts\x18\x01 \x03(\x0b\x32\x16.kvorum.v1.BackupCountb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19kvorum_proto/backup.proto\x12\tkvorum.v1\x1a\x1akvorum_proto/command.proto\"\xe2\x02\n\x0c\x42\x61\x63kupHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x12\n\ncreated_ms\x18\x02 \x01(\x03\x12\x12\n\npartitions\x18\x03 \x01(\r\x12\r\n\x05level\x18\x04 \x01(\r\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x37\n\x08settings\x18\x06 \x03(\x0b\x32%.kvorum.v1.BackupHeader.SettingsEntry\x12\x0f\n\x07version\x18\x07 \x01(\t\x12%\n\x05users\x18\x08 \x01(\x0b\x32\x16.kvorum.v1.BackupUsers\x12+\n\x07omitted\x18\t \x01(\x0b\x32\x1a.kvorum.v1.BackupOmissions\x12\x10\n\x08replicas\x18\n \x01(\r\x12\x14\n\x0c\x66reeze_epoch\x18\x0b \x01(\x04\x1a/\n\rSettingsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"!\n\x0f\x42\x61\x63kupOmissions\x12\x0e\n\x06groups\x18\x01 \x03(\r\"\xc5\x01\n\x0b\x42\x61\x63kupUsers\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x1e\n\x05users\x18\x02 \x03(\x0b\x32\x0f.kvorum.v1.User\x12\x1e\n\x05roles\x18\x03 \x03(\x0b\x32\x0f.kvorum.v1.Role\x12\x13\n\x0blast_number\x18\x04 \x01(\x04\x12;\n\x14revoked_certificates\x18\x05 \x03(\x0b\x32\x1d.kvorum.v1.RevokedCertificate\x12\x13\n\x0bkept_owners\x18\x06 \x03(\x04\"y\n\x0b\x42\x61\x63kupGroup\x12\r\n\x05group\x18\x01 \x01(\r\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12\x1a\n\x12\x63ompacted_revision\x18\x03 \x01(\x03\x12\r\n\x05index\x18\x04 \x01(\x04\x12\x0c\n\x04term\x18\x05 \x01(\x04\x12\x10\n\x08log_time\x18\x06 \x01(\x04\"O\n\x0b\x42\x61\x63kupCount\x12\r\n\x05group\x18\x01 \x01(\r\x12\r\n\x05items\x18\x02 \x01(\x04\x12\x12\n\nitem_bytes\x18\x03 \x01(\x04\x12\x0e\n\x06leases\x18\x04 \x01(\x04\"7\n\rBackupTrailer\x12&\n\x06\x63ounts\x18\x01 \x03(\x0b\x32\x16.kvorum.v1.BackupCountb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,17 +25,17 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_BACKUPHEADER_SETTINGSENTRY']._options = None
   _globals['_BACKUPHEADER_SETTINGSENTRY']._serialized_options = b'8\001'
   _globals['_BACKUPHEADER']._serialized_start=69
-  _globals['_BACKUPHEADER']._serialized_end=419
-  _globals['_BACKUPHEADER_SETTINGSENTRY']._serialized_start=372
-  _globals['_BACKUPHEADER_SETTINGSENTRY']._serialized_end=419
-  _globals['_BACKUPOMISSIONS']._serialized_start=421
-  _globals['_BACKUPOMISSIONS']._serialized_end=454
-  _globals['_BACKUPUSERS']._serialized_start=457
-  _globals['_BACKUPUSERS']._serialized_end=654
-  _globals['_BACKUPGROUP']._serialized_start=656
-  _globals['_BACKUPGROUP']._serialized_end=777
-  _globals['_BACKUPCOUNT']._serialized_start=779
-  _globals['_BACKUPCOUNT']._serialized_end=858
-  _globals['_BACKUPTRAILER']._serialized_start=860
-  _globals['_BACKUPTRAILER']._serialized_end=915
+  _globals['_BACKUPHEADER']._serialized_end=423
+  _globals['_BACKUPHEADER_SETTINGSENTRY']._serialized_start=376
+  _globals['_BACKUPHEADER_SETTINGSENTRY']._serialized_end=423
+  _globals['_BACKUPOMISSIONS']._serialized_start=425
+  _globals['_BACKUPOMISSIONS']._serialized_end=458
+  _globals['_BACKUPUSERS']._serialized_start=461
+  _globals['_BACKUPUSERS']._serialized_end=658
+  _globals['_BACKUPGROUP']._serialized_start=660
+  _globals['_BACKUPGROUP']._serialized_end=781
+  _globals['_BACKUPCOUNT']._serialized_start=783
+  _globals['_BACKUPCOUNT']._serialized_end=862
+  _globals['_BACKUPTRAILER']._serialized_start=864
+  _globals['_BACKUPTRAILER']._serialized_end=919
 # @@protoc_insertion_point(module_scope)

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class BackupHeader(_message.Message):
-    __slots__ = ("cluster_id", "created_ms", "partitions", "level", "protocol", "settings", "version", "users", "omitted", "replicas", "is_final")
+    __slots__ = ("cluster_id", "created_ms", "partitions", "level", "protocol", "settings", "version", "users", "omitted", "replicas", "freeze_epoch")
     class SettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -25,7 +25,7 @@ class BackupHeader(_message.Message):
     USERS_FIELD_NUMBER: _ClassVar[int]
     OMITTED_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
-    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
+    FREEZE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     created_ms: int
     partitions: int
@@ -36,8 +36,8 @@ class BackupHeader(_message.Message):
     users: BackupUsers
     omitted: BackupOmissions
     replicas: int
-    is_final: bool
-    def __init__(self, cluster_id: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., partitions: _Optional[int] = ..., level: _Optional[int] = ..., protocol: _Optional[str] = ..., settings: _Optional[_Mapping[str, int]] = ..., version: _Optional[str] = ..., users: _Optional[_Union[BackupUsers, _Mapping]] = ..., omitted: _Optional[_Union[BackupOmissions, _Mapping]] = ..., replicas: _Optional[int] = ..., is_final: bool = ...) -> None: ...
+    freeze_epoch: int
+    def __init__(self, cluster_id: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., partitions: _Optional[int] = ..., level: _Optional[int] = ..., protocol: _Optional[str] = ..., settings: _Optional[_Mapping[str, int]] = ..., version: _Optional[str] = ..., users: _Optional[_Union[BackupUsers, _Mapping]] = ..., omitted: _Optional[_Union[BackupOmissions, _Mapping]] = ..., replicas: _Optional[int] = ..., freeze_epoch: _Optional[int] = ...) -> None: ...
 
 class BackupOmissions(_message.Message):
     __slots__ = ("groups",)

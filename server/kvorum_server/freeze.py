@@ -29,22 +29,22 @@ FROZEN_ERROR: Final = Error(code=ErrorCode.FROZEN, message=FROZEN_MESSAGE)
 
 
 class FreezeState:
-    __slots__ = ("_epoch", "_key", "_overlay", "is_frozen")
+    __slots__ = ("_key", "_overlay", "epoch", "is_frozen")
 
     def __init__(self, space: int, overlay: Overlay) -> None:
         self._overlay = overlay
         self._key = MetaRow.key(space) + FREEZE
         row = overlay.get(self._key)
-        self._epoch: int = 0 if row is None else EPOCH.unpack(row)[0]
-        self.is_frozen = self._epoch % 2 == 1
+        self.epoch: int = 0 if row is None else EPOCH.unpack(row)[0]
+        self.is_frozen = self.epoch % 2 == 1
 
     def apply(self, command: Freeze, index: int) -> bytes:
         """Apply `command` as part of the entry `index`, and return the encoded Result."""
         result = Result()
-        result.freeze.previous_epoch = self._epoch
+        result.freeze.previous_epoch = self.epoch
         result.freeze.index = index
-        if command.epoch > self._epoch:
-            self._epoch = min(command.epoch, EPOCH_MAX)
-            self.is_frozen = self._epoch % 2 == 1
-            self._overlay.put(self._key, EPOCH.pack(self._epoch))
+        if command.epoch > self.epoch:
+            self.epoch = min(command.epoch, EPOCH_MAX)
+            self.is_frozen = self.epoch % 2 == 1
+            self._overlay.put(self._key, EPOCH.pack(self.epoch))
         return result.SerializeToString()

@@ -213,7 +213,7 @@ def _json_contents(file: Path, contents: BackupContents) -> dict[str, object]:
         "checksum": contents.checksum.hex(),
         "cluster_id": header.cluster_id.hex(),
         "created_ms": header.created_ms,
-        "final": header.is_final,
+        "final": bool(header.freeze_epoch),
         "version": header.version,
         "protocol": header.protocol,
         "level": header.level,
@@ -246,7 +246,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     yield f"{name}: {extent} and undamaged, {human_size(contents.size_bytes)}, format {FORMAT}"
     yield f"saved     {created:%Y-%m-%d %H:%M:%S} UTC from kvorum {header.version}"
     yield f"cluster   {header.cluster_id.hex()}, {header.protocol}, {partitions}"
-    if header.is_final:
+    if header.freeze_epoch:
         yield "final     has every write, unless 'kvorum cluster resume' was run afterwards"
     yield f"checksum  {contents.checksum.hex()}"
     yield ""

@@ -87,7 +87,7 @@ def _check_header(header: BackupHeader, options: Options) -> None:
             f"supports only {FEATURE_LEVEL}; upgrade kvorum",
         )
     is_changed = options.partitions not in (None, header.partitions)
-    if is_changed and not (header.is_final or options.accepts_loss):
+    if is_changed and not (header.freeze_epoch or options.accepts_loss):
         raise Stop(
             Exit.REFUSED,
             f"{name} is not a final backup, so a change of the partitions could lose later writes; "

@@ -170,7 +170,7 @@ class Merge:
 
     def _header(self, header: BackupHeader, catalogs: Sequence[SegmentHeader]) -> BackupHeader:
         header.created_ms = self.time_us // 1000
-        header.is_final = False  # the cluster may have accepted writes again after a final base
+        header.freeze_epoch = 0  # the cluster may have accepted writes again after a final base
         last_saved = None
         for segment in catalogs:
             header.level = max(header.level, segment.catalog.level)

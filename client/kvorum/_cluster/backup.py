@@ -529,7 +529,7 @@ class _Backup:
         header.omitted.SetInParent()
         header.omitted.groups.extend(sorted(self._without))
         if self._freeze is not None:
-            header.is_final = True
+            header.freeze_epoch = self._freeze.epoch
             # The source node's replica of the catalog may lag.
             header.ClearField("users")
             header.MergeFrom(self._freeze.header)

@@ -32,7 +32,7 @@ class FinalBackup:
         self._caller = caller
         self._timeout = timeout
         self._groups: list[int] = []
-        self._epoch = 0
+        self.epoch = 0
         self._may_have_file = False
         """Whether a complete final backup of this or an earlier call may exist."""
         self.indexes: dict[int, int] = {}
@@ -60,7 +60,7 @@ class FinalBackup:
         after which a failure leaves the cluster frozen.
         """
         results = await _raise_epoch(self._caller, self._groups, 0, self._timeout)
-        if any(result.previous_epoch != self._epoch for result in results):
+        if any(result.previous_epoch != self.epoch for result in results):
             raise InvalidRequest(
                 "the backup is not final, because 'kvorum cluster resume' or another final backup "
                 "ran meanwhile; check 'kvorum status', and start the backup again"
@@ -79,14 +79,14 @@ class FinalBackup:
         self._may_have_file = all(result.previous_epoch % 2 for result in results)
         counter = max(result.previous_epoch for result in results) >> RANDOM_BITS
         random = caller.environment.randomness.getrandbits(RANDOM_BITS - 1)
-        self._epoch = (counter + 1) << RANDOM_BITS | random | 1
+        self.epoch = (counter + 1) << RANDOM_BITS | random | 1
 
     async def _freeze(self) -> None:
         was_frozen = self._may_have_file
-        results = await _raise_epoch(self._caller, self._groups, self._epoch, self._timeout)
+        results = await _raise_epoch(self._caller, self._groups, self.epoch, self._timeout)
         # Another final backup may have run since this one chose its epoch.
         self._may_have_file = was_frozen or all(
-            result.previous_epoch % 2 and result.previous_epoch != self._epoch for result in results
+            result.previous_epoch % 2 and result.previous_epoch != self.epoch for result in results
         )
         self.indexes = {
             group: result.index for group, result in zip(self._groups, results, strict=True)
@@ -102,7 +102,7 @@ class FinalBackup:
     async def _cancel(self) -> bool:
         """End this freeze, and return whether every group has confirmed that."""
         try:
-            await _raise_epoch(self._caller, self._groups, self._epoch + 1, self._timeout)
+            await _raise_epoch(self._caller, self._groups, self.epoch + 1, self._timeout)
         except KvorumError:
             return False
         return True

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.files import lost_nodes
 from kvorum_proto.files.durability import make_durably, sync_directory
 from kvorum_proto.files.git_ignore import make_ignored
@@ -54,6 +55,13 @@ class Replacement:
     """The result of an earlier restore or reset, if the node has not joined a cluster since."""
     cluster: Bootstrap
     """The node's last cluster with its current members and replicas, as far as it is readable."""
+    freeze_epoch: int = 0
+
+    def has_continued_after(self, final: BackupHeader) -> bool:
+        """Return whether the cluster of a `final` backup was resumed, or was already restored."""
+        if final.cluster_id == self.cluster.cluster_id:
+            return self.freeze_epoch > final.freeze_epoch
+        return self.pending is None and final.cluster_id == self.cluster.recovered_from
 
     @property
     def staging(self) -> Path:
@@ -101,11 +109,9 @@ def replacing(data: Path) -> Iterator[Replacement]:
         make_ignored(data)
         _make_like_parent(data / STATE_DIRECTORY)
         pending = read_pending(data)
-        stored = _stored_cluster(data, disk) if pending is None or pending.is_complete else None
-        if stored is not None:  # a node that was reset keeps the file until its next restart
-            replacement = Replacement(data, None, stored)
-        else:
-            replacement = Replacement(data, pending, (pending or PendingRestore()).bootstrap)
+        stored = _from_log(data, disk) if pending is None or pending.is_complete else None
+        # A node that was reset keeps the file until its next restart, so its log takes precedence.
+        replacement = stored or Replacement(data, pending, (pending or PendingRestore()).bootstrap)
         shutil.rmtree(replacement.staging, ignore_errors=True)
         try:
             yield replacement
@@ -113,8 +119,8 @@ def replacing(data: Path) -> Iterator[Replacement]:
             shutil.rmtree(replacement.staging, ignore_errors=True)
 
 
-def _stored_cluster(data: Path, disk: FileDisk) -> Bootstrap | None:
-    """Return the cluster in the log and the state. It has no members if they are unreadable."""
+def _from_log(data: Path, disk: FileDisk) -> Replacement | None:
+    """Describe the node's cluster, if it has one. Its members are unknown after corruption."""
     check = checked_log(disk)
     if check.reading.state.bootstrap is None:
         return None
@@ -124,21 +130,22 @@ def _stored_cluster(data: Path, disk: FileDisk) -> Bootstrap | None:
         recovered_from=bootstrap.recovered_from,
         write_quorum=bootstrap.write_quorum,
     )
+    unreadable = Replacement(data, None, cluster)
     replica = check.replicas.get(CATALOG_GROUP)
     if replica is None or replica.state_lost or check.findings.kept:
-        return cluster
+        return unreadable
     try:
         with state_of(data) as engine:
             if replica.space not in engine.spaces() and replica.log_start[0]:
-                return cluster
+                return unreadable
             catalog = replayed_catalog(engine, bootstrap, replica)
     except StorageError:
-        return cluster
+        return unreadable
     cluster.replicas = catalog.replicas
     for member in sorted(catalog.members(), key=lambda member: member.ring_number):
         if not (member.leaving_since or member.learner):
             cluster.members.append(InitialMember(name=member.name, address=member.address))
-    return cluster
+    return Replacement(data, None, cluster, catalog.freeze.epoch)
 
 
 def _make_like_parent(directory: Path) -> None:

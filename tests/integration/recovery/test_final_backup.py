@@ -78,7 +78,7 @@ async def test_change_of_partitions_keeps_the_writes_of_a_running_client(tmp_pat
 
         ordinary = io.BytesIO()
         await kv.backup(ordinary)
-        assert not verify_backup(io.BytesIO(ordinary.getvalue()), "test").header.is_final
+        assert not verify_backup(io.BytesIO(ordinary.getvalue()), "test").header.freeze_epoch
 
         assert "delete its final backup" in old("cluster", "resume")
         await kv.put("key", "resumed")

@@ -177,6 +177,25 @@ async def test_omitted_node_cannot_join_with_its_old_data(tmp_path):
         assert "kvorum-server reset" in omitted.log
 
 
+@pytest.mark.parametrize("is_resumed", [False, True])
+async def test_outdated_final_backup_cannot_change_the_partitions(tmp_path, is_resumed):
+    async with saved_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        async with cluster.client() as kv:
+            await kv.backup(tmp_path / "backup.kvb", final=True)
+            if is_resumed:
+                await kv.resume_writes()
+        cluster.end()
+        if not is_resumed:
+            restore(node, "--partitions=2")
+            restore(node, "--partitions=3")
+            cluster.start()
+            async with cluster.client() as kv:
+                await kv.put("newer", "")
+            cluster.end()
+        assert "has continued since" in restore(node, "--partitions=4", code=5)
+
+
 async def test_invalid_source_or_option_changes_nothing(tmp_path):
     async with saved_cluster(tmp_path, 1, ["--initial-level", "8"]) as cluster:
         cluster.end()

@@ -85,7 +85,7 @@ def test_final_backup_has_every_acknowledged_write_and_whole_transactions(seed):
         return file, {item.key.decode(): item.value async for item in kv.scan()}
 
     file, stored = site.run(main)
-    assert verify_backup(io.BytesIO(file.getvalue()), "test").header.is_final
+    assert verify_backup(io.BytesIO(file.getvalue()), "test").header.freeze_epoch
     assert values_in(file) == stored
     saved = {int(key.partition("/")[0]) for key in stored}
     assert set(stored) == {f"{number}/{part}" for number in saved for part in range(3)}
