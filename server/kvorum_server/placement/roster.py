@@ -68,6 +68,10 @@ class Roster:
                 for member in configuration.members
             ]
             roster.placements[group] = Placement(group=group, seats=seats)
+            if bootstrap.restored_on and group != CATALOG_GROUP:
+                # Without a report, the group would appear to have all its replicas.
+                voters = [bootstrap.restored_on]
+                roster.reports[group] = GroupReport(group=group, voters=voters, next_replica=2)
         return roster
 
     # --- Queries ---

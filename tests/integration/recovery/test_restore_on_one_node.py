@@ -61,15 +61,14 @@ async def logged(node, text):
 async def check_restored(cluster, replicas=3):
     async with cluster.client() as kv:
         assert {item.key.decode(): item.value.decode() async for item in kv.scan()} == DATA
-        groups = (await kv.membership()).groups
-        assert all(len(group.voters) > 1 for group in groups), "a single replica has served"
 
-        async def is_replicated():
+        async def is_settled():
             await asyncio.sleep(0.1)
-            _, *partitions = (await kv.membership()).groups
-            return all((len(one.voters), len(one.learners)) == (replicas, 0) for one in partitions)
+            return (await kv.membership()).settled
 
-        await eventually(is_replicated, f"each partition has {replicas} replicas")
+        await eventually(is_settled, "each partition has its replicas")
+        _, *partitions = (await kv.membership()).groups
+        assert {len(one.voters) for one in partitions} == {replicas}
         revision = (await kv.put("key/0", "0")).revision
     verified = run_program(KVORUM, "verify", "--endpoints", cluster.endpoints)
     assert verified.returncode == 0, verified.stdout + verified.stderr
@@ -94,6 +93,26 @@ async def test_other_nodes_receive_the_data(tmp_path, nodes, partitions):
     assert run_program(SERVER, "verify", "--data", str(last.data / "old-1")).returncode == 0
 
 
+async def test_partition_rejects_writes_until_it_has_a_second_copy(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        async with cluster.client() as kv:
+            await kv.put_many({f"large/{number}": bytes(500_000) for number in range(20)})
+            await kv.backup(tmp_path / "backup.kvb")
+        cluster.end()
+        restore(cluster.nodes[0])
+        reset(*cluster.nodes[1:])
+        for node in cluster.nodes:
+            node.start("--snapshot-bytes-per-second", "100000")
+        async with cluster.client() as kv:
+            assert not (await kv.membership()).settled
+            with pytest.raises(KvorumError, match="still being copied"):
+                await kv.put("key", "on one disk", timeout=3)
+        cluster.end()
+        cluster.start()
+        async with cluster.client() as kv:
+            assert await kv.count(prefix="large/") == 20
+
+
 async def test_reset_nodes_wait_for_a_restored_node_that_had_joined(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         initial = list(cluster.nodes)
@@ -104,7 +123,8 @@ async def test_reset_nodes_wait_for_a_restored_node_that_had_joined(tmp_path):
             joined.start()
 
             async def is_voter():
-                return all(len(one.voters) == 4 for one in (await kv.membership()).groups)
+                membership = await kv.membership()
+                return len(membership.members) == 4 and membership.settled
 
             await eventually(is_voter, "n4 votes")
             await asyncio.sleep(0.5)
