@@ -22,6 +22,7 @@
     python -m bench window         the length of a one-second TTL while --keys other keys expire
     python -m bench history        memory, lists and updates with a full undo budget, and without
     python -m bench archive        lag, CPU time and restore of a continuous backup
+    python -m bench restore        time and memory of a restore of --keys keys on three nodes
 
 ``python -m bench NAME --help`` describes one benchmark, and docs/develop/benchmarks.md has results.
 The modules bench.instructions, bench.turns, bench.apply, bench.watches and bench.failover are
@@ -54,6 +55,7 @@ from bench import (
     ratios,
     recipes,
     report,
+    restore,
     revisions,
     scaling,
     storage,
@@ -105,6 +107,7 @@ BENCHMARKS = {
     "window": expiring,
     "history": history,
     "archive": archive,
+    "restore": restore,
     "scaling": scaling,
 }
 """The module whose docstring describes each benchmark."""
@@ -165,6 +168,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
         case "archive":
             results = await archive.measure(directory, gib or 1, rounds, _log)
+        case "restore":
+            results = await restore.measure(directory, options.keys, rounds, _log)
         case "scaling":
             results = await scaling.measure(directory, seconds, rounds, _log)
         case "history":
