@@ -20,14 +20,20 @@ def main(arguments: Sequence[str]) -> int:
     options.add_argument(
         "--data", type=expand_home, help="The node's data directory. [from the file]"
     )
+    options.add_argument(
+        "--discard-restore",
+        action="store_true",
+        help="Also reset a node on which a backup was restored.",
+    )
     given = options.parse_args(arguments)
     config = node_config(given.config, given.data)
     with replacing(config.data) as replacement:
         pending = replacement.pending
-        if pending is not None and pending.ends:
+        if pending is not None and pending.ends and not given.discard_restore:
             raise ToolError(
                 f"{config.data} has the restored data, which the other nodes need; start this "
-                "node, and reset only the others"
+                "node, and reset only the others; if you have restored on another node too, pass "
+                "--discard-restore"
             )
         # A later restore on this node still finds the members.
         old = replacement.commit(PendingRestore(bootstrap=replacement.cluster))

@@ -163,6 +163,19 @@ async def test_forgotten_nodes_are_reported_and_keep_their_data(tmp_path):
         await check_restored(cluster)
 
 
+async def test_second_restored_node_can_be_reset(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        first, second, third = cluster.nodes
+        cluster.end()
+        restore(first)
+        restore(second)
+        assert "--discard-restore" in reset(second, code=1)
+        assert run_program(SERVER, "reset", config_of(second), "--discard-restore").returncode == 0
+        reset(third)
+        cluster.start()
+        await check_restored(cluster)
+
+
 async def test_lost_disks_use_the_configured_members(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         cluster.end()
