@@ -18,9 +18,9 @@ from kvorum_server.node.restored_log import write_restored_log
 from kvorum_server.peers.codec import MalformedFrame, parse_frame
 from kvorum_server.peers.handshake import RESET_REMEDY, WIRE_VERSION
 from kvorum_server.peers.peer_connections import EXCHANGE, HELLO_SECONDS_MAX
-from kvorum_server.storage.data_directory import LOG_DIRECTORY, is_log
+from kvorum_server.storage.data_directory import LOG_DIRECTORY, is_log, state_owner
 from kvorum_server.storage.filedisk import FileDisk
-from kvorum_server.storage.pending_restore import delete_pending, read_pending
+from kvorum_server.storage.pending_restore import FILE, delete_pending, read_pending
 from kvorum_server.transport.node_tls import NodeDialler
 from kvorum_server.types import OperatorLog
 
@@ -46,6 +46,11 @@ async def complete_restore(config: Config, dialler: NodeDialler, log: OperatorLo
             )
         if not pending.ends:
             return True
+        if state_owner(config.data):  # a restored state has no owner yet
+            raise ConfigError(
+                f"{config.data} was restored, but has its old data again; delete "
+                f"{config.data / FILE} to use that data, or repeat the restore"
+            )
         await _add_identities(pending, config, dialler, log)
         for file in filter(is_log, disk.path.iterdir()):  # from a crash in the next statement
             file.unlink()

@@ -176,6 +176,23 @@ async def test_second_restored_node_can_be_reset(tmp_path):
         await check_restored(cluster)
 
 
+async def test_old_files_that_were_moved_back_are_kept(tmp_path):
+    async with saved_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        cluster.end()
+        restore(node)
+        for part in ("log", "state"):
+            shutil.rmtree(node.data / part)
+            (node.data / "old-1" / part).rename(node.data / part)
+        node.start()
+        assert node.wait() == 2
+        assert f"delete {node.data / 'restore.pb'}" in node.log
+        (node.data / "restore.pb").unlink()
+        cluster.start()
+        async with cluster.client() as kv:
+            assert await kv.get("later")
+
+
 async def test_lost_disks_use_the_configured_members(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         cluster.end()
