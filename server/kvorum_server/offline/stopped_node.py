@@ -7,6 +7,7 @@ is written, and nothing is appended to a corrupt log.
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from itertools import chain
 from pathlib import Path
 
 from kvorum_server.config_error import ConfigError
@@ -45,7 +46,9 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
 @contextmanager
 def locked_log(data: Path) -> Iterator[FileDisk]:
     """Lock the log directory of the stopped node in `data`, and create it if it is missing."""
-    with _keeping_owner(data), closing(FileDisk(data / LOG_DIRECTORY)) as disk:
+    with _keeping_owner(data):  # separately, so that a killed tool leaves no lock file of root
+        disk = FileDisk(data / LOG_DIRECTORY)
+    with closing(disk), _keeping_owner(data):
         yield disk
 
 
@@ -78,22 +81,29 @@ def _keeping_owner(data: Path) -> Iterator[None]:
     if os.geteuid() != 0 or owner.st_uid == 0:
         yield
         return
-    earlier = {inode for _, _, inode in _files_of_root(data)}
+    # The node's user controls the links, so follow only those to that user's directories.
+    links = [part for part in parts[:2] if part.is_symlink() and part.exists()]
+    trees = [data, *(link for link in links if link.stat().st_uid == owner.st_uid)]
+    trees = [tree.resolve() for tree in trees]
+    earlier = {version for _, _, version in _files_of_root(trees)}
     try:
         yield
     finally:
-        for directory, name, inode in _files_of_root(data):
-            if inode not in earlier:
+        for directory, name, version in _files_of_root(trees):
+            if version not in earlier:
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
 
 
-def _files_of_root(data: Path) -> Iterator[tuple[int, str, int]]:
-    """Yield the open directory, the name and the inode of everything that root owns in `data`."""
-    for _, directories, files, directory in os.fwalk(data.resolve()):
+def _files_of_root(trees: list[Path]) -> Iterator[tuple[int, str, tuple[int, int]]]:
+    """Yield the open directory, the name and the version of everything that root owns in `trees`.
+
+    The version includes the modification time, because a new file can reuse a deleted one's inode.
+    """
+    for _, directories, files, directory in chain.from_iterable(map(os.fwalk, trees)):
         for name in directories + files:
             status = os.stat(name, dir_fd=directory, follow_symlinks=False)
             if status.st_uid == 0:
-                yield directory, name, status.st_ino
+                yield directory, name, (status.st_ino, status.st_mtime_ns)
 
 
 def write_records(disk: FileDisk, records: Sequence[Record]) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import os
 import shutil
 import signal
 
@@ -191,6 +192,24 @@ async def test_old_files_that_were_moved_back_are_kept(tmp_path):
         cluster.start()
         async with cluster.client() as kv:
             assert await kv.get("later")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")
+@pytest.mark.parametrize("is_linked", [False, True])
+async def test_restore_by_root_after_a_crash_keeps_the_owner(tmp_path, is_linked):
+    async with saved_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+    state = node.data / "state"
+    if is_linked:
+        state.symlink_to(state.rename(tmp_path / "disk"))
+    for path in (node.data, *node.data.rglob("*"), *state.iterdir()):
+        os.chown(path, 1234, 1234)
+    # A killed restore leaves files of root, whose inode numbers the next restore can reuse.
+    (state / "restoring").mkdir()
+    for number in range(50):
+        (state / "restoring" / str(number)).touch()
+    restore(node)
+    assert {path.stat().st_uid for path in (*node.data.rglob("*"), *state.rglob("*"))} == {1234}
 
 
 async def test_lost_disks_use_the_configured_members(tmp_path):
