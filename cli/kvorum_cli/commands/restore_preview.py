@@ -44,6 +44,7 @@ def preview(source: Source) -> None:
     if omission := omission_note(header):
         write_note(f"warning: the backup was {omission}; the new cluster would lack those keys")
     loss = _loss(contents, state)
+    _check_partitions(header, options, loss)
     time = state.time if state else datetime.fromtimestamp(header.created_ms / 1000, UTC)
     if settings().json:
         write_json(
@@ -86,13 +87,23 @@ def _check_header(header: BackupHeader, options: Options) -> None:
             f"{name} comes from a cluster at feature level {header.level}, but this release "
             f"supports only {FEATURE_LEVEL}; upgrade kvorum",
         )
-    is_changed = options.partitions not in (None, header.partitions)
-    if is_changed and not (header.freeze_epoch or options.accepts_loss):
-        raise Stop(
-            Exit.REFUSED,
-            f"{name} is not a final backup, so a change of the partitions could lose later writes; "
-            "save one with 'kvorum backup save --final', or pass --accept-loss",
-        )
+
+
+def _check_partitions(header: BackupHeader, options: Options, loss: _Loss) -> None:
+    """Reject a change of the partitions that may lose writes, as the restore would."""
+    if options.partitions in (None, header.partitions) or options.accepts_loss:
+        return
+    if not header.freeze_epoch:
+        reason = "is not a final backup"
+    elif loss.changes:
+        reason = "is final, but the cluster has continued since"
+    else:
+        return
+    raise Stop(
+        Exit.REFUSED,
+        f"{input_name(options.file)} {reason}, so a change of the partitions could lose later "
+        "writes; save a new one with 'kvorum backup save --final', or pass --accept-loss",
+    )
 
 
 def _loss(contents: BackupContents, state: ArchivedState | None) -> _Loss:

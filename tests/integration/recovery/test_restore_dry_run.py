@@ -62,6 +62,20 @@ async def test_dry_run_counts_the_later_changes_and_creates_nothing(tmp_path):
         assert dry_run(cluster, source).returncode == Exit.REFUSED
 
 
+async def test_dry_run_rejects_new_partitions_after_a_resumed_cluster_has_changed(tmp_path):
+    file = tmp_path / "final.kvb"
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        await kv.backup(file, final=True)
+        assert loss(cluster, file, "--partitions=3") == (0, "cluster")
+        await kv.resume_writes()
+        await kv.put("key", "later")
+        rejected = dry_run(cluster, file, "--partitions=3")
+        assert rejected.returncode == Exit.REFUSED
+        assert "has continued since" in rejected.stderr
+        assert loss(cluster, file, "--partitions=3", "--accept-loss") == (1, "cluster")
+        assert loss(cluster, file) == (1, "cluster")
+
+
 async def test_restore_before_a_change_omits_its_whole_transaction(tmp_path):
     keys = [f"key/{number}" for number in range(8)]
     async with (
