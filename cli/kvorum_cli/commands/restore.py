@@ -105,7 +105,8 @@ REVISION_MIN_MAX = 1 << 52
     "--write-quorum",
     type=Number(0),
     metavar="N",
-    help="With paxos: replicas that must store a write before it is acknowledged. [a majority]",
+    help="With paxos: replicas that must store a write before it is acknowledged; 0 = a majority. "
+    "[with --config: as before; or 0]",
 )
 @click.option(
     "--revision-bump",

@@ -10,6 +10,7 @@ import signal
 import pytest
 
 from kvorum import KvorumError
+from kvorum_server.storage.pending_restore import read_pending
 from tests.kit.cluster import Cluster, NodeProcess, eventually, loopback, run_program
 from tests.kit.fork_server import KVORUM, SERVER
 
@@ -210,6 +211,15 @@ async def test_restore_by_root_after_a_crash_keeps_the_owner(tmp_path, is_linked
         (state / "restoring" / str(number)).touch()
     restore(node)
     assert {path.stat().st_uid for path in (*node.data.rglob("*"), *state.rglob("*"))} == {1234}
+
+
+async def test_write_quorum_is_kept_unless_the_option_changes_it(tmp_path):
+    async with saved_cluster(tmp_path, 3, ["--consensus=paxos", "--write-quorum=3"]) as cluster:
+        node = cluster.nodes[0]
+    assert "of every node" in restore(node, "--write-quorum=2", extra="write_quorum = 3", code=2)
+    for options, quorum in (((), 3), (("--write-quorum=0",), 0)):
+        restore(node, *options)
+        assert read_pending(node.data).bootstrap.write_quorum == quorum
 
 
 async def test_lost_disks_use_the_configured_members(tmp_path):
