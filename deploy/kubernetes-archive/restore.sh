@@ -146,7 +146,7 @@ END
 
 job kvorum-0 "$restore
 $announce" "$options"
-for pod in $(seq -f 'kvorum-%g' 1 $((pods - 1))); do
+for pod in ${names#kvorum-0}; do
   job "$pod" "$reset" "$pod, '$service.\$(POD_NAMESPACE).svc.cluster.local'"
 done
 cat <<END
