@@ -54,6 +54,19 @@ def test_member_that_is_not_dialled_keeps_its_own_stream() -> None:
     assert handshake(again, contact, peer) == (True, True)
 
 
+@pytest.mark.parametrize("identity", [2, 9])
+@pytest.mark.parametrize("is_named", [True, False])
+def test_restored_node_connects_to_an_empty_member_that_cannot_dial_it(identity, is_named):
+    """An address from --join has no name, and the empty node knows only its own options."""
+    cluster = Bootstrap()
+    cluster.CopyFrom(CLUSTER)
+    cluster.members[1].identity = identity
+    node, empty = Node(cluster), Node(None, "n2", identity)
+    empty.myself = dataclasses.replace(empty.myself, joining=True)
+    contact = Contact("n2:7400", "n2", identity) if is_named else Contact("n2:7400")
+    assert handshake(node, contact, empty) == (True, True)
+
+
 def test_fallback_stream_to_older_release_is_not_kept() -> None:
     node, contact = Node(), Contact("n2:7400", "n2", 2)
     assert not node.streams.answered(contact, hello("n2", 2)).is_established
