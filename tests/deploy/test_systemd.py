@@ -36,6 +36,7 @@ INSTALLED = "/opt/kvorum"
 PYTHON = f"/opt/python/bin/python{sysconfig.get_python_version()}"
 """The interpreter in the sandbox. Its original path may be in the home directory of root."""
 CONFIG = "/etc/kvorum/kvorum.toml"
+SANDBOX_CONFIG = "/var/lib/kvorum.toml"
 
 SANDBOX = """
 mount --bind "$1" /var/lib
@@ -215,7 +216,7 @@ def command_of_unit(machine: Path, user: str) -> Sequence[str | Path]:
     assert unit["CapabilityBoundingSet"] == unit["AmbientCapabilities"] == ""
     identity = ["--reuid", user, "--regid", user, "--clear-groups"]
     privilege_options = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
-    start = unit["ExecStart"].replace(CONFIG, "/var/lib/kvorum.toml").split()
+    start = unit["ExecStart"].replace(CONFIG, SANDBOX_CONFIG).split()
     return [
         *sandbox(machine),
         *("prlimit", *limits, "setpriv", *identity, *privilege_options, PYTHON, *start),
@@ -261,7 +262,7 @@ def run_as_root_on(machine: Path, commands: Sequence[str], directory: Path) -> N
         merged = machine / name
         merged.write_text((machine / "etc" / name).read_text() + Path("/etc", name).read_text())
         mounts.append(f"mount --bind {merged} /etc/{name}")
-    script = "\n".join([*mounts, *commands])
+    script = "\n".join([*mounts, *commands]).replace(CONFIG, SANDBOX_CONFIG)
     script = script.replace(f"{INSTALLED}/bin/", f"{PYTHON} {INSTALLED}/bin/")
     command = [*sandbox(machine), "sh", "-euc", script]
     subprocess.run(command, cwd=directory, env=environment(), check=True)

@@ -397,8 +397,9 @@ async def test_cluster_restored_from_etcdctl_snapshot_has_all_objects(tmp_path: 
 
     (node,) = restored.nodes
     node.data.parent.mkdir(exist_ok=True)
-    restore = ["backup", "restore", str(file), "--data", str(node.data), "--name", node.name]
-    restore += ["--initial-cluster", restored.initial, "--token", "drill", "--replicas", "1"]
+    config = tmp_path / "kvorum.toml"
+    config.write_text(f'name = "{node.name}"\ninitial_cluster = "{restored.initial}"\n')
+    restore = ["backup", "restore", str(file), "--config", str(config), "--data", str(node.data)]
     assert run(["backup", "inspect", str(file)]) == run(restore) == 0
     with contextlib.ExitStack() as stack:
         stack.callback(restored.end)
