@@ -82,10 +82,11 @@ def test_limits_benchmark_counts_the_writes_of_the_hits(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.rotated
-def test_idle_benchmark_counts_the_move_of_a_delayed_job(tmp_path: Path) -> None:
+def test_idle_benchmark_counts_the_add_claim_and_finish_of_each_job(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "idle", "--clients", "2")
-    rounds = result["rounds"]
-    assert rounds["writes per delayed job"] > rounds["writes per plain job"] > [0]
+    for kind in ("plain", "delayed"):
+        (writes,) = result["rounds"][f"writes per {kind} job"]
+        assert writes >= 3
 
 
 @pytest.mark.slow
