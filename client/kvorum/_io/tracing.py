@@ -10,8 +10,7 @@ import functools
 import inspect
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence, Sized
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence, Sized
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.util import find_spec
@@ -95,7 +94,7 @@ def _traced_call(
     async def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
         if API_MODULE not in sys.modules or not (target := target_of(self)) or not _tracer():
             return await method(self, *args, **kwargs)
-        with _span(operation, target) as span:
+        with _Span(operation, target) as span:
             if is_batch and args and isinstance(args[0], Sized) and len(args[0]) > 1:
                 span.set_attribute("db.operation.batch.size", len(args[0]))
             return await method(self, *args, **kwargs)
@@ -127,10 +126,10 @@ async def _traced_pages(
         try:
             page = await anext(pages, None)
         except Exception:  # raised again, after the span has recorded it
-            with _span(operation, target, started_at):
+            with _Span(operation, target, started_at):
                 raise
         if page is not None or is_first:
-            with _span(operation, target, started_at):
+            with _Span(operation, target, started_at):
                 is_first = False
         if page is None:
             return
@@ -156,22 +155,26 @@ def _tracer() -> Any:
     return _tracers[0]
 
 
-@contextmanager
-def _span(operation: str, target: SpanTarget, started_at: int | None = None) -> Iterator[Any]:
-    """Record the block as a span. `started_at` is in Unix nanoseconds, and defaults to now."""
-    with _tracer().start_as_current_span(
-        f"{operation} {target.name}".rstrip(),
-        kind=_api().SpanKind.CLIENT,
-        attributes={**target.attributes, "db.operation.name": operation},
-        start_time=started_at,
-        record_exception=False,
-        set_status_on_exception=False,
-    ) as span:
-        try:
-            yield span
-        except Exception as error:
-            span.set_status(_api().StatusCode.ERROR)
-            span.set_attribute("error.type", type(error).__qualname__)
+class _Span:
+    """Records a block as a span. `started_at` is in Unix nanoseconds, and defaults to now."""
+
+    def __init__(self, operation: str, target: SpanTarget, started_at: int | None = None) -> None:
+        self._current = _tracer().start_as_current_span(
+            f"{operation} {target.name}".rstrip(),
+            kind=_api().SpanKind.CLIENT,
+            attributes={**target.attributes, "db.operation.name": operation},
+            start_time=started_at,
+        )
+
+    def __enter__(self) -> Any:
+        self._span = self._current.__enter__()
+        return self._span
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, Exception):
+            self._span.set_status(_api().StatusCode.ERROR)
+            self._span.set_attribute("error.type", type(error).__qualname__)
             if isinstance(error, KvorumError) and error._code:
-                span.set_attribute("db.response.status_code", code_name(error._code))
-            raise
+                self._span.set_attribute("db.response.status_code", code_name(error._code))
+        # OpenTelemetry would log the message, and modify the exception (see `_cleanup.py`).
+        self._current.__exit__(None, None, None)

@@ -10,9 +10,9 @@ soon. If the client crashes, the cluster releases the locks automatically.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Mapping
 
+from kvorum._cleanup import async_cleanup_manager
 from kvorum._io.caller import Caller
 from kvorum._io.transaction_ids import new_identity
 from kvorum._operations import INT64_MAX
@@ -21,10 +21,10 @@ from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum_proto.command_pb2 import TransactionPart
 
 
-@asynccontextmanager
+@async_cleanup_manager
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
-) -> AsyncIterator[Callable[[], None]]:
+) -> AsyncGenerator[Callable[[], None], None]:
     """Lock the reads in `parts` during the block, as far as the groups accept the requests.
 
     Yield a function that releases the locks before the block ends.

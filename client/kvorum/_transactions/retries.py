@@ -6,9 +6,9 @@ transaction's keys (see `reservation`).
 
 import asyncio
 import math
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Generator, Mapping
 
+from kvorum._cleanup import cleanup_manager
 from kvorum._errors import Conflict, KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
@@ -61,8 +61,8 @@ class Retries:
         self._plain_scans: dict[int, TransactionPart] = {}
         """The last range that the function had to reserve for a read outside the transaction."""
 
-    @contextmanager
-    def running_function(self) -> Iterator[None]:
+    @cleanup_manager
+    def running_function(self) -> Generator[None, None, None]:
         token = make_way.set(self._make_way)
         try:
             yield

@@ -21,6 +21,7 @@ import pytest
 
 import kvorum
 from kvorum.testing import Cluster
+from tests.kit.frozen_error import FrozenError
 
 SEEDS = range(*map(int, os.environ.get("MODEL_SEEDS", "0:120").split(":")))
 KEYS = (b"a", b"b", b"c", b"d")
@@ -37,11 +38,6 @@ class TimeLimitError(Exception):
 
 
 class OwnError(Exception):
-    pass
-
-
-@dataclass(frozen=True)
-class FrozenError(Exception):
     pass
 
 

@@ -13,6 +13,7 @@ from kvorum._transactions.early_locks import early_locks, unvalidated_part
 from kvorum._transactions.methods import READ_FAILURES_MAX
 from kvorum._transactions.transactions import Transaction
 from kvorum_proto.command_pb2 import KeyRead, RangeRead, TransactionPart
+from tests.kit.frozen_error import FrozenError
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.contention import KEYS, write_until
 from tests.simulator.scenarios.process_cluster import run_processes
@@ -102,3 +103,23 @@ def test_early_locks_accept_any_revision() -> None:
     found = [(scan.key, scan.range_end, scan.count) for scan in unvalidated_part(part).scans]
     assert found == [(b"a", b"a\x00", 1), (b"b", b"b\x00", 0), (b"c", b"d", 3)]
     assert not unvalidated_part(part).reads
+
+
+def test_early_locks_keep_a_frozen_exception() -> None:
+    async def program(process: Process) -> None:
+        async with process.client(timeout=30.0) as kv:
+            attempts = 0
+
+            async def read(transaction: Transaction) -> None:
+                nonlocal attempts
+                attempts += 1
+                for key in KEYS:
+                    await transaction.get(key)
+                if attempts > READ_FAILURES_MAX:
+                    raise FrozenError
+                await kv.put_many(dict.fromkeys(KEYS, str(attempts)))
+
+            with pytest.raises(FrozenError):
+                await kv.run_transaction(read)
+
+    run_processes(program, nodes=3, partitions=3, replicas=3)

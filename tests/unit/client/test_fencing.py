@@ -11,6 +11,7 @@ import pytest
 
 from kvorum import StaleToken
 from kvorum._recipes.locks.fencing import FencedResource
+from tests.kit.frozen_error import FrozenError
 
 CREATE = "CREATE TABLE account (name TEXT PRIMARY KEY, balance INTEGER, token INTEGER NOT NULL)"
 WRITE = """
@@ -100,3 +101,11 @@ async def test_access_is_exclusive_across_threads_and_tasks() -> None:
             future.result()
     assert admitted == sorted(admitted)
     assert len(admitted) + len(refused) == 200
+
+
+async def test_async_access_keeps_a_frozen_exception_and_ends():
+    resource = FencedResource()
+    for token in (1, 2):
+        with pytest.raises(FrozenError):
+            async with resource.access_async(token):
+                raise FrozenError

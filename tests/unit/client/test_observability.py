@@ -21,6 +21,7 @@ from kvorum._io.tracing import SpanTarget
 from kvorum_cli.settings import Settings, open_client
 from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import UNREACHABLE
+from tests.kit.frozen_error import FrozenError, raise_frozen
 from tests.kit.local_node import local_node
 
 SECRET = "hunter2"
@@ -277,3 +278,10 @@ assert hasattr(kvorum.AsyncClient.get, "__wrapped__") is {is_installed}
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=60)
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
+
+
+async def test_span_keeps_a_frozen_exception(address, exporter):
+    async with AsyncClient(address) as kv:
+        with pytest.raises(FrozenError):
+            await kv.run_transaction(raise_frozen)
+    assert exporter.get_finished_spans()[-1].attributes["error.type"] == "FrozenError"

@@ -6,10 +6,11 @@ could act between them.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractContextManager, ContextDecorator, asynccontextmanager
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AbstractContextManager, ContextDecorator
 from threading import Lock
 
+from kvorum._cleanup import async_cleanup_manager
 from kvorum._errors import StaleToken
 from kvorum._interrupts import acquire_into
 from kvorum._io.loop_lock import LoopLock
@@ -94,8 +95,8 @@ class FencedResource:
         """
         return _Access(self, token)
 
-    @asynccontextmanager
-    async def access_async(self, token: int) -> AsyncIterator[None]:
+    @async_cleanup_manager
+    async def access_async(self, token: int) -> AsyncGenerator[None, None]:
         """Check a fencing token, and run an `async with` block with exclusive access to the
         resource. The block may await.
 
