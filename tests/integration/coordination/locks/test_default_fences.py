@@ -8,7 +8,15 @@ from contextlib import suppress
 
 import pytest
 
-from kvorum import Client, InvalidRequest, LockLost, PermissionDenied, Unavailable, unfenced
+from kvorum import (
+    Client,
+    InvalidRequest,
+    LockLost,
+    PermissionDenied,
+    Unavailable,
+    UnknownOutcome,
+    unfenced,
+)
 from kvorum._core.results import PUT
 from kvorum._kv.fencing import fencing_of
 from kvorum.limits import KvorumStorage
@@ -58,7 +66,8 @@ async def test_only_fenced_writes_need_the_level(tmp_path, partitions):
             (fences,) = fencing_of(lock).by_group(caller, caller.dispatcher.table).values()
             key = lock.fence._key
             put = wire.Submission(fences=fences, put=wire.Put(key=key, ignore_lease=True))
-            with pytest.raises(Unavailable, match="requires feature level 9"):
+            # The client retries until its timeout, which can expire while an attempt is in flight.
+            with pytest.raises((Unavailable, UnknownOutcome), match="requires feature level 9"):
                 await caller.command_on(key, wire.CommandBatch(submissions=[put]), PUT, 1)
             assert await kv.get("k") is None
             await operator.raise_level(FENCES_LEVEL)

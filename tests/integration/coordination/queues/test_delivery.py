@@ -21,7 +21,7 @@ CONSUMER = """
 while True:
     with kv.queue("work", ttl=1.5).take() as job:
         kv.put(f"done/{job.value.decode()}", str(job.deliveries))
-    print(job, flush=True)
+        kv.put("busy", str(NUMBER))
 """
 
 VICTIM = """
@@ -123,16 +123,19 @@ async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: Async
 async def test_no_job_is_lost_when_consumers_and_leaders_crash(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
         jobs = [f"{number:03}" for number in range(120)]
-        programs = [Program(cluster, CONSUMER) for _ in range(4)]
+        programs = [Program(cluster, f"NUMBER = {number}{CONSUMER}") for number in range(4)]
+        queue = kv.queue("work")
+
+        async def put_and_kill_a_busy_consumer(values: list[str]) -> None:
+            # The victim is not chosen in advance, because the others may take all the jobs.
+            async with kv.watch("busy") as changes:
+                await queue.put_many(values)
+                programs[int((await anext(changes)).value)].kill()
+
         try:
-            queue = kv.queue("work")
-            await queue.put_many(jobs[:60])
-            await programs[0].line()
-            programs[0].kill()
+            await put_and_kill_a_busy_consumer(jobs[:60])
             (await cluster.leader()).kill()
-            await queue.put_many(jobs[60:])
-            await programs[1].line()
-            programs[1].kill()
+            await put_and_kill_a_busy_consumer(jobs[60:])
 
             async def has_shrunk() -> bool:
                 return await queue.size() < size
