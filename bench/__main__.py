@@ -3,6 +3,7 @@
     python -m bench [etcd]         etcd's Go client and kube-apiserver, relative to etcd
     python -m bench client         the Python client, relative to etcd with aetcd
     python -m bench recipes        blocking clients, relative to ZooKeeper, PostgreSQL and Redis
+    python -m bench costs          CPU time of start-up and bulk work, relative to etcd and Redis
     python -m bench limits         writes per hit on a moving window, from 32 threads
     python -m bench fences         CPU time of writes in a lock's block, relative to plain writes
     python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
@@ -42,6 +43,7 @@ from bench import (
     availability,
     bulk,
     bursts,
+    costs,
     etcd_api,
     expiring,
     fences,
@@ -77,6 +79,7 @@ ROWS = {
     "python": etcd_api.GO_ROWS,
     "availability": availability.ROWS,
     "bursts": bursts.ROWS,
+    "costs": costs.ROWS,
 }
 """The workloads that ``--rows`` selects from."""
 MEAN_LINES = {
@@ -96,6 +99,7 @@ BENCHMARKS = {
     "python": etcd_api,
     "availability": availability,
     "bursts": bursts,
+    "costs": costs,
     "limits": moving_window,
     "fences": fences,
     "idle": idle_workers,
@@ -152,6 +156,11 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             cases = await transactions.measure(system, seconds, rounds, _log)
             print(*transactions.table(cases), sep="\n")
             return cases
+        case "costs":
+            setup = costs.Setup(options.keys, options.value_bytes, options.etcd)
+            results = await asyncio.to_thread(
+                costs.measure, directory, options.rows, rounds, setup, _log
+            )
         case "limits":
             results = await moving_window.measure(directory, rounds, _log)
         case "fences":
@@ -287,6 +296,7 @@ def _parser() -> argparse.ArgumentParser:
         help="installed packages, for the benchmarks that compare with another revision",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
+    add("--value-bytes", type=int, default=100, help="for costs (default: %(default)s)")
     add("--clients", type=int, help="for availability and idle (default: depends on the row)")
     add("--gib", type=float, help="GiB of values (default: large 10; archive 1; others 0.5)")
     return parser

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.large import Results
+from bench.machine import cpu_seconds_of
 from kvorum import AsyncClient
 from tests.kit.cluster import Cluster, running_cluster
 
@@ -64,16 +65,10 @@ async def measure(directory: Path, rounds: int, log: Callable[[str], None]) -> R
 
 async def _cpu_seconds(cluster: Cluster, kv: AsyncClient, work: Work, *, is_fenced: bool) -> float:
     def used() -> float:
-        return time.process_time() + sum(_cpu_seconds_of(node.pid) for node in cluster.nodes)
+        return time.process_time() + sum(cpu_seconds_of(node.pid) for node in cluster.nodes)
 
     async with kv.lock("benchmark", ttl=TIMEOUT_SECONDS) if is_fenced else nullcontext():
         before = used()
         await work(kv)
         await asyncio.sleep(0.05)  # the followers apply the last entries
         return used() - before
-
-
-def _cpu_seconds_of(process: int) -> float:
-    # The clock ticks in /proc/PID/stat are too coarse for a run of a tenth of a second.
-    threads = Path(f"/proc/{process}/task").glob("*/schedstat")
-    return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9

@@ -50,6 +50,13 @@ def resident_megabytes(process: int, *, peak: bool = False) -> float:
     return int(_first(f"/proc/{process}/status", name).split()[0]) * 1024 / 1e6
 
 
+def cpu_seconds_of(process: int) -> float:
+    """Return the CPU time of a process."""
+    # The clock ticks in /proc/PID/stat are too coarse for a run of a tenth of a second.
+    # Python lacks clock_getcpuclockid(3), so the clock's id is computed as Linux defines it.
+    return time.clock_gettime(~process << 3 | 2)
+
+
 def _first(path: str, name: str) -> str:
     for line in Path(path).read_text().splitlines():
         key, _, value = line.partition(":")

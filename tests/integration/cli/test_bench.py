@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from bench import etcd_api, go_client
+from bench import costs, etcd_api, go_client
 from bench.etcd_nodes import EtcdSystem
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -102,6 +102,18 @@ def test_availability_benchmark_serves_all_clients_after_a_failover(tmp_path: Pa
 def test_window_benchmark_measures_three_lifetimes(tmp_path: Path) -> None:
     (result,) = run_benchmark(tmp_path, "window", "--keys", "300")
     assert sum(name.startswith("longest") for name in result["rounds"]) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.rotated
+@pytest.mark.timeout(600)
+def test_costs_benchmark_runs_every_workload_against_etcd(tmp_path: Path) -> None:
+    if reason := EtcdSystem.missing():
+        pytest.skip(reason)
+    rows = [row.name for row in costs.ROWS if row.setup == "etcd"]
+    (result,) = run_benchmark(tmp_path, "costs", "--rows", ",".join(rows))
+    assert list(result["milliseconds"]) == rows
+    assert all(systems["kvorum"][0] > 0 for systems in result["milliseconds"].values())
 
 
 def test_large_benchmark_on_too_small_a_disk_exits_with_a_remedy() -> None:
