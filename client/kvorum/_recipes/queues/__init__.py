@@ -12,5 +12,6 @@ failure       The stored record of a job's last error.
 info          The public results of `inspection` and `listing`.
 inspection    Counting and listing the jobs of a queue.
 listing       Listing the queues.
-repair        Removing and retrying jobs.
+repair        Retrying jobs.
+removal       Removing jobs.
 """
