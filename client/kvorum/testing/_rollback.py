@@ -2,51 +2,82 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import chain
 
 from kvorum._blocking_client import Client
-from kvorum._errors import LeaseNotFound
-from kvorum._operations import RESERVED, Delete, RecipeKey
+from kvorum._core.results import item_of
+from kvorum._errors import Compacted, LeaseNotFound
+from kvorum._kv.timeline import Timeline
+from kvorum._operations import RESERVED, TO_THE_END, Delete, RecipeKey
 from kvorum._types import Item
 
 DELETES_PER_TXN = 100
+EMPTY_REVISION = 1
+"""The revision of a new partition."""
 
 
-@contextmanager
-def restoring(kv: Client) -> Iterator[None]:
-    """Restore the keys of a one-partition cluster after the block, and revoke its new leases.
-
-    Unlike `Client.revert`, this includes the keys of recipes and does not depend on the history.
-    A key whose lease has ended cannot be restored, and is deleted.
+class Rollbacks:
+    """Restores the keys of a one-partition cluster. It keeps a copy of them, so that a block costs
+    only as much as its changes.
     """
-    items = _all_items(kv)
-    leases = _lease_ids(kv)
-    try:
-        yield
-    finally:
-        _restore(kv, items, leases)
 
+    def __init__(self, kv: Client) -> None:
+        self.kv = kv
+        self._items: dict[bytes, Item] = {}
+        self._revision = EMPTY_REVISION
+        """`_items` includes all changes up to this revision."""
 
-def _restore(kv: Client, items: dict[RecipeKey, Item], leases: set[int]) -> None:
-    found = _all_items(kv)
-    for key, item in items.items():
-        if item != found.get(key):
-            try:
-                kv.put(key, item.value, lease=item.lease or None)
-            except LeaseNotFound:  # for example, the test has released a lock
-                kv.delete(key)
-    deletes = [Delete(key) for key in found if key not in items]
-    for first in range(0, len(deletes), DELETES_PER_TXN):
-        kv.txn(then=deletes[first : first + DELETES_PER_TXN])
-    for lease in _lease_ids(kv) - leases:
-        with suppress(LeaseNotFound):
-            kv.revoke_lease(lease)
+    @contextmanager
+    def restoring(self) -> Iterator[None]:
+        """Restore the keys after the block, and revoke its new leases.
 
+        Unlike `Client.revert`, this includes the keys of recipes and works after a compaction.
+        A key whose lease has ended cannot be restored, and is deleted.
+        """
+        items = self._current_items()
+        leases = self._lease_ids()
+        try:
+            yield
+        finally:
+            self._restore(items, leases)
 
-def _all_items(kv: Client) -> dict[RecipeKey, Item]:
-    items = chain(kv.scan(prefix=RecipeKey(RESERVED)), kv.scan())
-    return {RecipeKey(item.key): item for item in items}
+    def _restore(self, items: dict[bytes, Item], leases: set[int]) -> None:
+        kv = self.kv
+        found = self._current_items()
+        # Unchanged keys usually share their item, and comparing identities is much faster.
+        suspects = [item for key, item in items.items() if item is not found.get(key)]
+        for item in suspects:
+            if item != found.get(item.key):
+                try:
+                    kv.put(RecipeKey(item.key), item.value, lease=item.lease or None)
+                except LeaseNotFound:  # for example, the test has released a lock
+                    kv.delete(RecipeKey(item.key))
+        deletes = [Delete(RecipeKey(key)) for key in found if key not in items]
+        for first in range(0, len(deletes), DELETES_PER_TXN):
+            kv.txn(then=deletes[first : first + DELETES_PER_TXN])
+        for lease in self._lease_ids() - leases:
+            with suppress(LeaseNotFound):
+                kv.revoke_lease(lease)
 
+    def _current_items(self) -> dict[bytes, Item]:
+        self.kv._thread.run(self._update)
+        return self._items.copy()
 
-def _lease_ids(kv: Client) -> set[int]:
-    return {lease.id for lease in kv.leases()}
+    async def _update(self) -> None:
+        kv = self.kv._original
+        timeline = await Timeline.of(kv._caller, RESERVED, TO_THE_END, None, "rollback")
+        ((group, revision),) = (await timeline.now()).items()
+        try:
+            changes = [change async for change in timeline.changes(group, after=self._revision)]
+        except Compacted:
+            scans = kv.scan(prefix=RecipeKey(RESERVED)), kv.scan()
+            self._items = {item.key: item for scan in scans async for item in scan}
+        else:
+            for change in reversed(changes):
+                if change.item.version:
+                    self._items[change.item.key] = item_of(change.item)
+                else:
+                    self._items.pop(change.item.key, None)
+        self._revision = revision
+
+    def _lease_ids(self) -> set[int]:
+        return {lease.id for lease in self.kv.leases()}

@@ -5,22 +5,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from kvorum._blocking_client import Client
 from kvorum._io.caller import Caller
 from kvorum._io.process import current_process
 from kvorum.testing._clients import probe_client
 from kvorum.testing._cluster import Cluster
 from kvorum.testing._node import WAIT_SECONDS, ClusterError
 from kvorum.testing._redirect import redirected_to, start_redirect
-from kvorum.testing._rollback import restoring
+from kvorum.testing._rollback import Rollbacks
 from kvorum.testing._variables import set_variables, variables_for
 
 
 @dataclass(frozen=True, slots=True)
 class _SharedNode:
     cluster: Cluster
-    client: Client
-    """Performs the rollbacks."""
+    rollbacks: Rollbacks
     earlier: dict[Caller, Caller] = field(default_factory=dict)
     """Keeps the connections from before a permanent redirect open."""
 
@@ -57,8 +55,8 @@ def redirect_clients() -> Cluster:
     process = current_process()
     if process not in _by_process:
         cluster = Cluster(nodes=1)
-        client = probe_client(cluster.endpoints, WAIT_SECONDS)
-        _by_process[process] = _SharedNode(cluster, client, start_redirect(cluster.endpoints))
+        rollbacks = Rollbacks(probe_client(cluster.endpoints, WAIT_SECONDS))
+        _by_process[process] = _SharedNode(cluster, rollbacks, start_redirect(cluster.endpoints))
         # Existing clients may have read the namespace, and new ones must see the same keys.
         set_variables(cluster.endpoints, keep_namespace=True)
         atexit.register(_close, process)
@@ -70,7 +68,7 @@ def _close(process: int) -> None:
     if process == current_process():
         node = _by_process[process]
         with node.cluster:
-            node.client.close()
+            node.rollbacks.kv.close()
 
 
 @contextmanager
@@ -99,7 +97,7 @@ def rolled_back() -> Iterator[None]:
             "of a parallel test runner"
         )
     # The application may have loaded an environment file since the redirect started.
-    with variables_for(node.cluster.endpoints, keep_namespace=True), restoring(node.client):
+    with variables_for(node.cluster.endpoints, keep_namespace=True), node.rollbacks.restoring():
         yield
 
 
@@ -114,7 +112,7 @@ def shared_node(cluster: Cluster) -> Iterator[None]:
         redirected_to(endpoints),
     ):
         earlier = _by_process.get(process)
-        _by_process[process] = _SharedNode(cluster, client)
+        _by_process[process] = _SharedNode(cluster, Rollbacks(client))
         try:
             yield
         finally:

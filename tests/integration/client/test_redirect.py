@@ -11,7 +11,7 @@ import pytest
 from kvorum import AsyncClient, Client
 from kvorum.testing import Cluster, ClusterError, rolled_back
 from kvorum.testing._redirect import redirected_to
-from kvorum.testing._rollback import DELETES_PER_TXN, restoring
+from kvorum.testing._rollback import DELETES_PER_TXN, Rollbacks
 from tests.kit.cluster import UNREACHABLE
 from tests.kit.docs import ROOT
 
@@ -38,7 +38,7 @@ def test_rollback_restores_keys_and_recipes(node):
         kv.put("leased", "1", lease=lease)
         kv.put("expiring", "1", ttl=600)
         with kv.lock("of a fixture") as lock:
-            with restoring(kv):
+            with Rollbacks(kv).restoring():
                 jobs.put("later")
                 kv.delete("leased")
                 kv.increment("expiring")
@@ -46,6 +46,29 @@ def test_rollback_restores_keys_and_recipes(node):
             assert lock.locked()
         assert {item.key: item.text for item in kv.scan()} == {b"expiring": "1", b"leased": "1"}
         assert (jobs.size(), kv.get("leased").lease) == (1, lease)
+
+
+def test_rollback_restores_keys_after_compactions_and_range_deletes():
+    def stored():
+        return {item.key: item.value for item in kv.scan()}
+
+    with Cluster(nodes=1) as cluster, cluster.client(timeout=30) as kv:
+        rollbacks = Rollbacks(kv)
+        kv.put_many({f"shared/{number}": "1" for number in range(1200)} | {"large": "v" * 100_000})
+        for compacts in (False, True, False):
+            kv.increment("between the blocks")
+            before = stored()
+            with rollbacks.restoring():
+                kv.put("outer", "1")
+                outer = stored()
+                with rollbacks.restoring():
+                    kv.delete_range(prefix="shared/1")
+                    kv.put("large", "changed")
+                    revision = kv.put("inner", "1").revision
+                    if compacts:
+                        kv.compact(revision)
+                assert stored() == outer
+            assert stored() == before
 
 
 def test_leases_are_renewed_after_a_redirect_in_a_later_event_loop(node, monkeypatch):
