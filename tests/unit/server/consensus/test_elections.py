@@ -18,6 +18,8 @@ from kvorum_server.types import (
     HardState,
     HeartbeatRequest,
     HeartbeatResponse,
+    PreVoteRequest,
+    PreVoteResponse,
     ReplicaId,
     VoteRequest,
     VoteResponse,
@@ -30,15 +32,17 @@ NO_MEMBERS = Configuration((), (), (), (), 1)
 both = pytest.mark.parametrize("elections", [Raft(), Paxos()], ids=["raft", "paxos"])
 
 
-def voter(elections: Elections, configuration: Configuration = THREE) -> ConsensusCore:
+def voter(
+    elections: Elections, configuration: Configuration = THREE, replica: int = 1, term: int = 0
+) -> ConsensusCore:
     return ConsensusCore(
         elections=elections,
-        replica=1,
+        replica=replica,
         boot=1,
         config=CONFIG,
         randomness=random.Random(1),
         configuration=configuration,
-        hard_state=HardState(),
+        hard_state=HardState(term),
         log_start=(0, 0),
         entries=[],
         applied=0,
@@ -109,3 +113,38 @@ def test_single_voter_campaigns_immediately(elections: Elections) -> None:
     alone.tick()
     one_of_three.tick()
     assert (alone.role, one_of_three.role) == (Role.CANDIDATE, Role.FOLLOWER)
+
+
+def pre_vote_ticks(core: ConsensusCore, ticks: int) -> list[int]:
+    """Run `ticks` ticks without responses, and return those in which `core` starts a pre-vote."""
+    found = []
+    for tick in range(1, ticks + 1):
+        core.tick()
+        if any(isinstance(message, PreVoteRequest) for _, message in core.ready().messages):
+            found.append(tick)
+    return found
+
+
+@both
+def test_first_voter_of_new_group_campaigns_early_for_one_timeout(elections: Elections) -> None:
+    assert pre_vote_ticks(voter(elections), 19) == [2, 4, 6, 8, 10]
+
+
+@both
+@pytest.mark.parametrize(
+    ("configuration", "replica", "term"),
+    [(THREE, 2, 0), (THREE, 3, 0), (THREE, 1, 1), (NO_MEMBERS, 1, 0), (NO_MEMBERS, 4, 0)],
+)
+def test_other_replicas_do_not_campaign_early(
+    elections: Elections, configuration: Configuration, replica: int, term: int
+) -> None:
+    core = voter(elections, configuration, replica, term)
+    assert pre_vote_ticks(core, CONFIG.election_ticks_min - 1) == []
+
+
+@both
+def test_first_voter_that_missed_the_first_election_stops_campaigning(elections: Elections) -> None:
+    core = voter(elections)
+    assert pre_vote_ticks(core, 2) == [2]
+    core.step(2, PreVoteResponse(2, granted=False))
+    assert pre_vote_ticks(core, CONFIG.election_ticks_min - 1) == []

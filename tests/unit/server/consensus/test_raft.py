@@ -280,7 +280,7 @@ def test_election_timeouts_are_within_limits(seed: int) -> None:
         config=CONFIG,
         randomness=random.Random(seed),
         configuration=THREE,
-        hard_state=HardState(),
+        hard_state=HardState(term=1),
         log_start=(0, 0),
     )
     ticks = 0

@@ -98,9 +98,13 @@ def test_snapshot_preserves_remaining_lease_time() -> None:
         cluster.tick()
     cluster.cut_off = set()
     cluster.tick(60)
+    # Followers learn the log time from heartbeats, so end in a tick that sends one.
+    leader = first.replica.consensus
+    extra = -leader.ticks % leader.heartbeat_interval
+    cluster.tick(extra)
     assert "snapshot installed" in {transition.name for transition in third.transitions}
     cluster.elect(third)
-    assert remaining(third, 5) == 10 * TTL_MS - (29 + 60) * CONFIG.tick_ms, (
+    assert remaining(third, 5) == 10 * TTL_MS - (30 + 60 + extra) * CONFIG.tick_ms, (
         "matches the log time of the previous leader"
     )
     cluster.tick(10 * TICKS)

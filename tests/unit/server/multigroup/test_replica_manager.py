@@ -352,6 +352,7 @@ def test_isolated_follower_rejects_bounded_stale_read() -> None:
 def test_leader_confirms_leadership_for_bounded_stale_read() -> None:
     cluster = trio()
     leader = cluster.machines[0]
+    leader.now += 501
     (bounded,) = leader.ask(get(b"k", stale=True, staleness_ms_max=500))
     assert bounded not in leader.answers, "it may have been deposed long ago"
     cluster.settle()

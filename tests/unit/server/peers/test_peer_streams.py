@@ -55,6 +55,12 @@ def test_member_that_is_not_dialled_keeps_its_own_stream() -> None:
 
 
 @pytest.mark.parametrize("identity", [2, 9])
+def test_last_node_of_new_cluster_connects_without_waiting_for_its_peer(identity: int) -> None:
+    last, waiting = Node(None), Node(None, "n2", identity)
+    assert handshake(last, Contact("n2:7400", "n2"), waiting) == (True, True)
+
+
+@pytest.mark.parametrize("identity", [2, 9])
 @pytest.mark.parametrize("is_named", [True, False])
 def test_restored_node_connects_to_an_empty_member_that_cannot_dial_it(identity, is_named):
     """An address from --join has no name, and the empty node knows only its own options."""
