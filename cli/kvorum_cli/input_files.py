@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.passwords import STANDARD_INPUT
+from kvorum_cli.settings import STANDARD_INPUT
 from kvorum_cli.views.output import write_note
 from kvorum_proto.files.user_files import expand_home
 

@@ -13,17 +13,22 @@ import os
 import signal
 import sys
 
+# Objects created by imports are never garbage, and scanning them slows down startup.
+gc.disable()
 try:
+    import inspect
+    import keyword
     import re
-    import traceback
+    from collections import UserDict
     from collections.abc import Sequence
     from contextlib import suppress
+    from importlib import import_module
+    from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
     import click
 
-    from kvorum import ArchiveError
-    from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for_archive
-    from kvorum_cli.settings import CommandGroup, LazyCommands, show_help_without_subcommand
+    from kvorum_cli.exits import Exit, OutputClosed, Stop
+    from kvorum_cli.settings import CommandGroup, show_help_without_subcommand
     from kvorum_cli.views.output import discard, escape_unencodable_output, write_note
     from kvorum_proto.text.shorten import shorten
 except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clean up
@@ -31,71 +36,129 @@ except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clea
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.raise_signal(signal.SIGINT)
     raise
+finally:
+    gc.freeze()
+    gc.enable()
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
 
 PROGRAM = "kvorum"
 GARBAGE_AFTER_OBJECTS = 100_000
 """The net number of allocations that triggers a garbage collection."""
+
+
+class Entry(NamedTuple):
+    module: str
+    """The module that defines the command."""
+    summary: str
+    """The first paragraph of the command's help. The docstring of its function has the others."""
+
+
 SECTIONS = {
     "Keys": {
-        "put": "kvorum_cli.commands.kv",
-        "get": "kvorum_cli.commands.kv",
-        "delete": "kvorum_cli.commands.kv",
-        "scan": "kvorum_cli.commands.kv",
-        "cas": "kvorum_cli.commands.kv",
-        "incr": "kvorum_cli.commands.kv",
-        "txn": "kvorum_cli.commands.txn",
-        "ls": "kvorum_cli.commands.browse",
-        "du": "kvorum_cli.commands.browse",
-        "watch": "kvorum_cli.commands.watch",
+        "put": Entry("kvorum_cli.commands.kv", "Set KEY to VALUE and print the new revision."),
+        "get": Entry("kvorum_cli.commands.kv", "Print the value of KEY."),
+        "delete": Entry("kvorum_cli.commands.delete", "Delete KEY, or a range of keys."),
+        "scan": Entry("kvorum_cli.commands.kv", "List keys and values in key order."),
+        "cas": Entry("kvorum_cli.commands.kv", "Set KEY only if it has the expected value."),
+        "incr": Entry("kvorum_cli.commands.kv", "Add to the integer in KEY and print the sum."),
+        "txn": Entry(
+            "kvorum_cli.commands.txn", "Apply operations atomically, subject to conditions."
+        ),
+        "ls": Entry("kvorum_cli.commands.browse", "List one level of keys, like a directory."),
+        "du": Entry("kvorum_cli.commands.browse", "Show the number of keys and bytes by prefix."),
+        "watch": Entry(
+            "kvorum_cli.commands.watch", "Print every change of KEY, a prefix, or all keys."
+        ),
     },
     "Locks and coordination": {
-        "lock": "kvorum_cli.commands.lock",
-        "locks": "kvorum_cli.commands.locks",
-        "elect": "kvorum_cli.commands.elect",
-        "queue": "kvorum_cli.commands.queue",
-        "counter": "kvorum_cli.commands.counter",
-        "lease": "kvorum_cli.commands.lease",
+        "lock": Entry("kvorum_cli.commands.lock", "Run COMMAND while holding the lock NAME."),
+        "locks": Entry(
+            "kvorum_cli.commands.locks", "Inspect and break locks, semaphores and elections."
+        ),
+        "elect": Entry(
+            "kvorum_cli.commands.elect", "Run COMMAND while this process is the leader."
+        ),
+        "queue": Entry(
+            "kvorum_cli.commands.queue", "Add, process, list and repair the jobs of queues."
+        ),
+        "counter": Entry("kvorum_cli.commands.counter", "Read, change and set counters."),
+        "lease": Entry(
+            "kvorum_cli.commands.lease", "Manage leases, which delete their keys on expiry."
+        ),
     },
     "History and copies": {
-        "history": "kvorum_cli.commands.history",
-        "revert": "kvorum_cli.commands.revert",
-        "export": "kvorum_cli.commands.export",
-        "import": "kvorum_cli.commands.importing",
-        "backup": "kvorum_cli.commands.backup",
-        "mirror": "kvorum_cli.commands.mirror",
-        "compact": "kvorum_cli.commands.cluster",
+        "history": Entry(
+            "kvorum_cli.commands.history", "List the changes of KEY or a prefix, newest first."
+        ),
+        "revert": Entry(
+            "kvorum_cli.commands.revert", "Return KEY, or a prefix, to an earlier state."
+        ),
+        "export": Entry(
+            "kvorum_cli.commands.export", "Write keys, values and TTLs to FILE as JSON Lines."
+        ),
+        "import": Entry("kvorum_cli.commands.importing", "Write the keys in FILE to the cluster."),
+        "backup": Entry("kvorum_cli.commands.backup", "Save, inspect and restore backups."),
+        "mirror": Entry(
+            "kvorum_cli.commands.mirror", "Copy keys to another cluster and follow their changes."
+        ),
+        "compact": Entry("kvorum_cli.commands.cluster", "Discard the history before REVISION."),
     },
     "Local cluster": {
-        "up": "kvorum_cli.commands.up",
-        "down": "kvorum_cli.commands.up",
-        "grow": "kvorum_cli.commands.grow",
+        "up": Entry("kvorum_cli.commands.up", "Run a cluster on this machine until Ctrl-C."),
+        "down": Entry("kvorum_cli.commands.up", "Stop the cluster of 'kvorum up'."),
+        "grow": Entry("kvorum_cli.commands.grow", "Add nodes to the cluster of 'kvorum up'."),
     },
     "Cluster administration": {
-        "status": "kvorum_cli.commands.cluster",
-        "doctor": "kvorum_cli.commands.doctor",
-        "member": "kvorum_cli.commands.member",
-        "cluster": "kvorum_cli.commands.cluster",
-        "ring": "kvorum_cli.commands.ring",
-        "transactions": "kvorum_cli.commands.transactions",
-        "verify": "kvorum_cli.commands.verify",
+        "status": Entry("kvorum_cli.commands.cluster", "Show the status of every node and group."),
+        "doctor": Entry(
+            "kvorum_cli.commands.doctor", "Check this machine and the cluster for problems."
+        ),
+        "member": Entry(
+            "kvorum_cli.commands.member", "Show and change the members of the cluster."
+        ),
+        "cluster": Entry("kvorum_cli.commands.cluster", "Manage cluster-wide settings."),
+        "ring": Entry("kvorum_cli.commands.ring", "Show the partition placement, or locate KEY."),
+        "transactions": Entry(
+            "kvorum_cli.commands.transactions", "Inspect unfinished transactions and their locks."
+        ),
+        "verify": Entry(
+            "kvorum_cli.commands.verify", "Check that the replicas of every group are identical."
+        ),
     },
     "Security": {
-        "user": "kvorum_cli.commands.users",
-        "role": "kvorum_cli.commands.users",
-        "auth": "kvorum_cli.commands.users",
-        "whoami": "kvorum_cli.commands.users",
-        "cert": "kvorum_cli.commands.cert",
+        "user": Entry("kvorum_cli.commands.users", "Show and change the users of the cluster."),
+        "role": Entry("kvorum_cli.commands.users", "Show and change roles and their permissions."),
+        "auth": Entry("kvorum_cli.commands.users", "Enable, disable and inspect authentication."),
+        "whoami": Entry("kvorum_cli.commands.users", "Show your user, roles and permissions."),
+        "cert": Entry("kvorum_cli.commands.cert", "Create and revoke TLS certificates."),
     },
     "Tools": {
-        "bench": "kvorum_cli.commands.bench",
-        "completion": "kvorum_cli.commands.completion",
+        "bench": Entry("kvorum_cli.commands.bench", "Measure throughput and latency."),
+        "completion": Entry("kvorum_cli.commands.completion", "Print a shell completion script."),
     },
 }
-"""The headings of ``--help``, each with its commands and the modules that define them."""
-COMMANDS = {name: module for section in SECTIONS.values() for name, module in section.items()}
+"""The headings of ``--help``, each with its commands."""
+COMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
+
+
+class LazyCommands(UserDict[str, Any]):
+    """A mapping of commands that replaces each `Entry` with its command on first access."""
+
+    def __getitem__(self, name: str) -> click.Command:
+        entry = super().__getitem__(name)
+        if isinstance(entry, Entry):
+            module = import_module(entry.module)
+            command = getattr(module, f"{name}_" if keyword.iskeyword(name) else name)
+            command.help = f"{entry.summary}\n\n{inspect.cleandoc(command.help or '')}".rstrip()
+            self.data[name] = command
+        return cast("click.Command", self.data[name])
 
 
 class RootGroup(CommandGroup):
+    """The group of all commands. It lists them without importing their modules."""
+
     def format_commands(self, _context: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands under their headings, aligned across all sections."""
         width = max(map(len, COMMANDS))
@@ -103,10 +166,24 @@ class RootGroup(CommandGroup):
             with formatter.section(heading):
                 formatter.write_dl(
                     [
-                        (name.ljust(width), self.commands[name].get_short_help_str(formatter.width))
+                        (name.ljust(width), _outline(name).get_short_help_str(formatter.width))
                         for name in names
                     ]
                 )
+
+    def shell_complete(self, context: click.Context, incomplete: str) -> list[CompletionItem]:
+        from click.shell_completion import CompletionItem
+
+        commands = [
+            CompletionItem(name, help=_outline(name).get_short_help_str())
+            for name in COMMANDS
+            if name.startswith(incomplete)
+        ]
+        return commands + click.Command.shell_complete(self, context, incomplete)
+
+
+def _outline(name: str) -> click.Command:
+    return click.Command(name, help=COMMANDS[name].summary)
 
 
 @click.group(
@@ -131,8 +208,7 @@ def main() -> None:
     sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115
     sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: SIM115
     escape_unencodable_output()
-    # Objects created by imports are never garbage, and scanning them slows down startup.
-    gc.set_threshold(GARBAGE_AFTER_OBJECTS)
+    gc.set_threshold(GARBAGE_AFTER_OBJECTS)  # more than the imports of a command allocate
     code = run(sys.argv[1:])
     gc.freeze()  # the collection at exit then skips all existing objects
     can_raise_signal = sys.platform != "win32" and signal.getsignal(signal.SIGINT) != signal.SIG_IGN
@@ -150,9 +226,6 @@ def run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
     except Stop as stop:
         return _end(stop.code, str(stop))
-    except ArchiveError as error:
-        converted = stop_for_archive(error)
-        return _end(converted.code, str(converted))
     except click.UsageError as error:
         return _end(Exit.USAGE, usage_line(error))
     except click.ClickException as error:
@@ -165,11 +238,24 @@ def run(arguments: Sequence[str]) -> int:
     except OSError as error:
         discard(sys.stdout)
         return _end(Exit.INPUT_OUTPUT, f"cannot read or write: {error.strerror or error}")
-    except Exception:  # noqa: BLE001 - reported in full on standard error, with the exit code of a bug
-        with suppress(OSError):
-            traceback.print_exc()
-        return _end(Exit.BUG, "this is a bug in kvorum; please report it with the traceback above")
+    except Exception as error:  # noqa: BLE001 - a bug is reported in full, with its own exit code
+        return _end_with(error)
     return code if isinstance(code, int) else Exit.OK
+
+
+def _end_with(error: Exception) -> int:
+    """Report an archive's error, which can also occur in a command without a cluster, or a bug."""
+    import traceback
+
+    from kvorum import ArchiveError
+    from kvorum_cli.sdk_errors import stop_for_archive
+
+    if isinstance(error, ArchiveError):
+        stop = stop_for_archive(error)
+        return _end(stop.code, str(stop))
+    with suppress(OSError):
+        traceback.print_exception(error)
+    return _end(Exit.BUG, "this is a bug in kvorum; please report it with the traceback above")
 
 
 def usage_line(error: click.UsageError) -> str:

@@ -6,9 +6,9 @@ import sys
 
 import click
 
+from kvorum_cli.settings import STANDARD_INPUT
 from kvorum_proto.credentials.password_file import read_password_file, read_password_from
 
-STANDARD_INPUT = "-"
 NEW_PASSWORD_FILE = "--new-password-file"
 
 

@@ -14,14 +14,13 @@ from typing import Literal, Self
 
 from kvorum._blocking import Blocking, blocking, factory, iterating, plain
 from kvorum._client import AsyncClient
-from kvorum._core.balancing import Balancing
-from kvorum._io.channel import Transport
 from kvorum._io.connector import Security
 from kvorum._io.loop_thread import LoopThread
 from kvorum._io.process import current_process
 from kvorum._kv.lease import BlockingLease
 from kvorum._kv.snapshot import BlockingSnapshot
 from kvorum._kv.watch import BlockingWatch
+from kvorum._options import Balancing, Transport
 from kvorum._recipes.barrier import BlockingBarrier, BlockingDoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import BlockingCounter

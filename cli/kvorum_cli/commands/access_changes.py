@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from kvorum_cli.internals import FIRST_KEY, TO_THE_END, prefix_end
+from kvorum_cli.internals.features import FIRST_KEY, TO_THE_END, prefix_end
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.command_pb2 import Grant, Role, User
 from kvorum_proto.text.quoting import as_typed

@@ -16,6 +16,7 @@ from itertools import pairwise
 import click
 
 from kvorum import AsyncClient, InvalidRequest
+from kvorum_cli.calls import call
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals.archive import (
@@ -29,7 +30,7 @@ from kvorum_cli.internals.archive import (
     reported_location,
     time_text,
 )
-from kvorum_cli.settings import Command, Seconds, call, settings
+from kvorum_cli.settings import Command, Seconds, settings
 from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
 from kvorum_cli.views.output import write_json, write_line
 from kvorum_proto.command_pb2 import RecordArchive

@@ -17,6 +17,7 @@ from typing import BinaryIO
 
 import click
 
+from kvorum_cli.calls import call
 from kvorum_cli.commands.archive import follow, show_archive, unfollow
 from kvorum_cli.commands.backup_text import BACKUP_FILE, items_text, revisions_text
 from kvorum_cli.commands.progress import progress_bar
@@ -29,7 +30,6 @@ from kvorum_cli.settings import (
     CommandGroup,
     Number,
     UserPath,
-    call,
     settings,
     show_help_without_subcommand,
 )
@@ -57,7 +57,6 @@ from kvorum_proto.wire.backup_file import (
 @click.group(cls=CommandGroup)
 @click.pass_context
 def backup(context: click.Context) -> None:
-    """Save, inspect and restore backups."""
     show_help_without_subcommand(context)
 
 

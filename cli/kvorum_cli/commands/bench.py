@@ -75,11 +75,9 @@ def bench(
     warm_up: float,
     keep: bool,
 ) -> None:
-    """Measure throughput and latency.
-
-    Runs puts, linearizable gets, or an equal mix from one client. As in other commands, a retried
-    put is not applied twice. Uses keys under kvorum-bench/, writes them first if they are to be
-    read, and deletes them at the end.
+    """Runs puts, linearizable gets, or an equal mix from one client. As in other commands, a
+    retried put is not applied twice. Uses keys under kvorum-bench/, writes them first if they are
+    to be read, and deletes them at the end.
 
     Each worker waits for its response before it sends the next request, so latencies are measured
     at the achieved throughput.

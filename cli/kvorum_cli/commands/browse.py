@@ -9,8 +9,9 @@ from dataclasses import dataclass
 import click
 
 from kvorum import AsyncClient, Item
+from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import stale_option
-from kvorum_cli.settings import Command, Number, call, settings
+from kvorum_cli.settings import Command, Number, settings
 from kvorum_cli.views.output import escape, json_field, write_json, write_line
 from kvorum_proto.text.amounts import human_size
 
@@ -46,10 +47,8 @@ _delimiter_option = click.option(
 def ls(
     prefix: str, delimiter: bytes, limit: int | None, after: str | None, stale: float | None
 ) -> None:
-    """List one level of keys, like a directory.
-
-    Lists the keys that start with PREFIX. Keys with a further delimiter are combined into one line,
-    which ends with the delimiter. Keys are escaped as in 'kvorum scan'.
+    """Lists the keys that start with PREFIX. Keys with a further delimiter are combined into one
+    line, which ends with the delimiter. Keys are escaped as in 'kvorum scan'.
     """
     if after and not after.startswith(prefix):
         raise click.UsageError(
@@ -97,10 +96,8 @@ class Usage:
 @click.option("--human", is_flag=True, help="Show sizes with units, such as 1.2 MB.")
 @stale_option
 def du(prefix: str, delimiter: bytes, depth: int, human: bool, stale: float | None) -> None:
-    """Show the number of keys and bytes by prefix.
-
-    Prints one tab-separated line per prefix below PREFIX: keys, bytes and prefix. The last line is
-    the total. The bytes are those of the current keys and values, all of which are read.
+    """Prints one tab-separated line per prefix below PREFIX: keys, bytes and prefix. The last line
+    is the total. The bytes are those of the current keys and values, all of which are read.
     """
     stem = os.fsencode(prefix)
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
     CA_DAYS_DEFAULT,
@@ -23,7 +24,6 @@ from kvorum_cli.settings import (
     CommandGroup,
     Number,
     UserPath,
-    call,
     settings,
     show_help_without_subcommand,
     tls_paths,
@@ -50,10 +50,7 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 @click.group(cls=CommandGroup)
 @click.pass_context
 def cert(context: click.Context) -> None:
-    """Create and revoke TLS certificates.
-
-    Create the cluster's CA first, then a certificate for each node and each user.
-    """
+    """Create the cluster's CA first, then a certificate for each node and each user."""
     show_help_without_subcommand(context)
 
 

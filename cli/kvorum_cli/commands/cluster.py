@@ -29,15 +29,15 @@ from kvorum import (
     Unavailable,
     fault_tolerance_of,
 )
+from kvorum_cli.calls import call
 from kvorum_cli.commands.member import await_change, remaining_to_converge, wait_option
 from kvorum_cli.exits import Exit, Stop, unreachable_hint
-from kvorum_cli.internals import status_at, undo_since
+from kvorum_cli.internals.features import status_at, undo_since
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
     Number,
     Settings,
-    call,
     settings,
     show_help_without_subcommand,
 )
@@ -69,10 +69,8 @@ STATUS_SECONDS_MAX = 2.0
 )
 @click.option("--watch", is_flag=True, help="Refresh every second until Ctrl-C.")
 def status(watch: bool) -> None:
-    """Show the status of every node and group.
-
-    Queries each node directly, so it works without a quorum. Exits with 4 if no node responds, and
-    with 9 if no responding node has a replica of some partition.
+    """Queries each node directly, so it works without a quorum. Exits with 4 if no node responds,
+    and with 9 if no responding node has a replica of some partition.
 
     LAG counts the entries that the leader has committed and the node has not applied; above 1,000,
     the node is 'catching up'. DISK is the size of its log and database. COMPACTED is the oldest
@@ -225,9 +223,7 @@ def _json_node(address: str, node: NodeStatus) -> dict[str, object]:
 @click.option("--group", type=Number(1), metavar="N", help="Compact only this partition. [all]")
 @click.option("--reclaim", is_flag=True, help="Wait until every node has freed the disk space.")
 def compact(revision: int | None, keep: int | None, group: int | None, reclaim: bool) -> None:
-    """Discard the history before REVISION.
-
-    Current values are kept, and reads at older revisions are rejected afterwards. Each partition
+    """Current values are kept, and reads at older revisions are rejected afterwards. Each partition
     has its own revisions, so REVISION requires --group if there are several partitions.
 
     Nodes normally free the disk space gradually. With --reclaim, they rewrite their database files
@@ -322,7 +318,6 @@ def _print_compacted(oldest: dict[int, int]) -> None:
 @click.group(cls=CommandGroup)
 @click.pass_context
 def cluster(context: click.Context) -> None:
-    """Manage cluster-wide settings."""
     show_help_without_subcommand(context)
 
 

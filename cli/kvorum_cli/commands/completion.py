@@ -24,7 +24,6 @@ SHELLS = ("bash", "zsh", "fish")
 )
 @click.argument("shell", type=click.Choice(SHELLS))
 def completion(shell: str) -> None:
-    """Print a shell completion script."""
     completer = get_completion_class(shell)
     assert completer is not None, "click completes the shells that we offer"
     root = click.get_current_context().find_root()

@@ -9,9 +9,10 @@ from __future__ import annotations
 import click
 
 from kvorum import AsyncClient, Counter, DeadlineExceeded, Fence, Unavailable
+from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import INT64
 from kvorum_cli.fences import holding_option
-from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
+from kvorum_cli.settings import Command, CommandGroup, settings, show_help_without_subcommand
 from kvorum_cli.views.output import name_of, write_json, write_line, write_note
 
 striped_option = click.option(
@@ -22,7 +23,6 @@ striped_option = click.option(
 @click.group(cls=CommandGroup)
 @click.pass_context
 def counter(context: click.Context) -> None:
-    """Read, change and set counters."""
     show_help_without_subcommand(context)
 
 

@@ -21,9 +21,10 @@ from kvorum import (
     problems_of,
     risks_of,
 )
+from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.machine import findings
-from kvorum_cli.settings import DATA_DEFAULT, Command, UserPath, call, settings, tls_paths
+from kvorum_cli.settings import DATA_DEFAULT, Command, UserPath, settings, tls_paths
 from kvorum_cli.views.output import write_json, write_line
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 from kvorum_proto.text.quoting import as_typed, printable
@@ -48,9 +49,7 @@ LOCKS_SECONDS_MAX = 60.0
     help="Current or planned data directory of a node on this machine. [./kvorum-data]",
 )
 def doctor(data: Path | None) -> None:
-    """Check this machine and the cluster for problems.
-
-    Lists the most severe problems first and changes nothing. Measures the local disk for up to
+    """Lists the most severe problems first and changes nothing. Measures the local disk for up to
     three seconds. Exits with 10 if there is a warning or a critical problem.
 
     The checks cover quorums, links, zones, disks, clocks, versions, the feature level, limits,

@@ -11,6 +11,7 @@ import sys
 import click
 
 from kvorum import AsyncClient, Participant
+from kvorum_cli.calls import call
 from kvorum_cli.commands.lock import (
     command_argument,
     environment,
@@ -23,7 +24,7 @@ from kvorum_cli.commands.watch import ending_with_reader
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import FinalStop, run_while_held
-from kvorum_cli.settings import Command, call, settings
+from kvorum_cli.settings import Command, settings
 from kvorum_cli.views.output import escape, json_field, name_of, write_json, write_line
 
 
@@ -54,10 +55,8 @@ def elect(
     again: bool,
     observe: bool,
 ) -> int:
-    """Run COMMAND while this process is the leader.
-
-    One of the candidates for NAME is elected. Waits to be elected, for at most --timeout if given.
-    COMMAND then runs as with 'kvorum lock': it is stopped if the leadership is lost, and the
+    """One of the candidates for NAME is elected. Waits to be elected, for at most --timeout if
+    given. COMMAND then runs as with 'kvorum lock': it is stopped if the leadership is lost, and the
     leadership is released when it exits. With --again, the process also waits out cluster outages.
     """
     if observe:

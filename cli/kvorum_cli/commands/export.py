@@ -14,12 +14,13 @@ from pathlib import Path
 import click
 
 from kvorum import AsyncClient, Compacted, Item, LeaseInfo
+from kvorum_cli.calls import call
 from kvorum_cli.commands.key_files import ExportWriter, FileEntry
 from kvorum_cli.commands.kv import at_option, match_option, optional_bytes, stale_option
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.input_files import standard_output
 from kvorum_cli.new_file import new_file
-from kvorum_cli.settings import Command, UserPath, call, settings
+from kvorum_cli.settings import Command, UserPath, settings
 from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import discard, key_count, write_json, write_line, write_note
 
@@ -49,9 +50,7 @@ def export(
     force: bool,
     stale: float | None,
 ) -> None:
-    """Write keys, values and TTLs to FILE as JSON Lines.
-
-    Without FILE, or with '-', writes to standard output. FILE appears only when it is complete.
+    """Without FILE, or with '-', writes to standard output. FILE appears only when it is complete.
     The export is one consistent state of the keys. Read it with 'kvorum import'.
     """
     stem = os.fsencode(prefix)

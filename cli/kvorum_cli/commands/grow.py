@@ -19,12 +19,13 @@ from typing import Literal
 import click
 
 from kvorum import TLS, AsyncClient, Membership
+from kvorum_cli.calls import call
 from kvorum_cli.commands.member import await_change, remaining_to_converge
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.internals import CATALOG_GROUP
+from kvorum_cli.internals.features import CATALOG_GROUP
 from kvorum_cli.local.cluster import LocalCluster, ManifestNode
-from kvorum_cli.settings import DATA_DEFAULT, Command, DataPath, Number, call, settings, tls_paths
+from kvorum_cli.settings import DATA_DEFAULT, Command, DataPath, Number, settings, tls_paths
 from kvorum_cli.views.output import write_json, write_note
 
 
@@ -44,9 +45,7 @@ from kvorum_cli.views.output import write_json, write_note
     help=f"Data directory of 'kvorum up'. [{DATA_DEFAULT}]",
 )
 def grow(nodes: int, data: Path) -> None:
-    """Add nodes to the cluster of 'kvorum up'.
-
-    Adds nodes until there are NODES, while the cluster keeps serving. Returns when the new nodes
+    """Adds nodes until there are NODES, while the cluster keeps serving. Returns when the new nodes
     have their share of the data. If interrupted, run it again to resume.
     """
     if settings().endpoints is not None:

@@ -12,9 +12,10 @@ from datetime import datetime
 import click
 
 from kvorum import AsyncClient, BulkChange, Event
+from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import Point, optional_bytes, quoted_key
 from kvorum_cli.exits import ARCHIVE_HINT, Exit, Stop
-from kvorum_cli.settings import Command, Number, call, settings
+from kvorum_cli.settings import Command, Number, settings
 from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
 
 
@@ -50,11 +51,9 @@ def history(
     fold: bool | None,
     long: bool,
 ) -> None:
-    """List the changes of KEY or a prefix, newest first.
-
-    Prints one tab-separated line per change: revision, time, author, put or delete, key and value,
-    escaped as in 'kvorum scan'. If you give KEY without --long and redirect the output, a line has
-    only the revision, put or delete, and the value.
+    """Prints one tab-separated line per change: revision, time, author, put or delete, key and
+    value, escaped as in 'kvorum scan'. If you give KEY without --long and redirect the output, a
+    line has only the revision, put or delete, and the value.
 
     With --prefix, --fold combines each bulk change into one line. A bulk change affects ten or more
     keys, and is a transaction, a range delete, or a quick series of writes by one author.

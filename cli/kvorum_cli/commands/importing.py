@@ -32,6 +32,7 @@ from kvorum import (
     Put,
     unfenced,
 )
+from kvorum_cli.calls import call
 from kvorum_cli.commands.env_files import has_env_name
 from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.commands.key_files import FORMATS, EntryReader, FileEntry
@@ -41,7 +42,7 @@ from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
-from kvorum_cli.settings import Command, call, settings
+from kvorum_cli.settings import Command, settings
 from kvorum_cli.views.output import key_count, write_json, write_line
 
 BATCH_ENTRIES_MAX = 256
@@ -89,9 +90,7 @@ def import_(
     dry_run: bool,
     holding: list[Fence] | None,
 ) -> None:
-    """Write the keys in FILE to the cluster.
-
-    FILE, or '-' for standard input, is the output of 'kvorum export', 'kvorum scan -o json',
+    """FILE, or '-' for standard input, is the output of 'kvorum export', 'kvorum scan -o json',
     'etcdctl get -w json' or 'consul kv export', or a .env file, which python-dotenv reads and
     expands. Existing keys are overwritten. The whole input is checked before the first write. The
     writes are not atomic; after an error, run the command again.

@@ -1,4 +1,4 @@
-"""The key-value commands: put, get, delete, scan, cas and incr.
+"""The key-value commands: put, get, scan, cas and incr.
 
 Arguments are converted back to the exact bytes that the shell passed, which may not be UTF-8.
 Values come from an argument, a file or standard input (``-``). File contents are used unchanged,
@@ -10,31 +10,21 @@ from __future__ import annotations
 import os
 import sys
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvorum import (
-    AsyncClient,
-    Conflict,
-    DeleteRange,
-    DeleteRangeResult,
-    Fence,
-    Item,
-    PutResult,
-)
+from kvorum_cli.calls import call_on_keys
 from kvorum_cli.commands.env_files import READERS, env_line
-from kvorum_cli.commands.undo_hint import UndoHint, range_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
-from kvorum_cli.internals import REQUEST_BYTES_CEILING, delete_atomically
-from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, settings
+from kvorum_cli.internals.keys import REQUEST_BYTES_CEILING, Conflict, Fence, KeyClient
+from kvorum_cli.settings import STANDARD_INPUT, Command, LeaseId, Number, Seconds, settings
 from kvorum_cli.views.output import (
     escape,
     json_item,
     json_text,
-    key_count,
     write_all,
     write_json,
     write_line,
@@ -44,9 +34,11 @@ from kvorum_cli.views.output import (
 from kvorum_proto.text.amounts import AmbiguousDuration
 from kvorum_proto.text.times import parse_time
 
+if TYPE_CHECKING:
+    from kvorum import Item, PutResult
+
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)
-STANDARD_INPUT = "-"
 NAME_LENGTH_MAX = 60
 """An error message shows only the size of a longer key or value."""
 
@@ -122,10 +114,8 @@ def put(
     lease: int | None,
     holding: list[Fence] | None,
 ) -> None:
-    """Set KEY to VALUE and print the new revision.
-
-    If VALUE is '-', it is read from standard input. Input is stored unchanged, including a trailing
-    newline, and must not be empty. A put without --ttl or --lease makes KEY permanent.
+    """If VALUE is '-', it is read from standard input. Input is stored unchanged, including a
+    trailing newline, and must not be empty. A put without --ttl or --lease makes KEY permanent.
     """
     content = read_value("VALUE", value, "--file", file)
     if content is None:
@@ -133,7 +123,7 @@ def put(
     if ttl is not None and lease is not None:
         raise click.UsageError("give either --ttl or --lease, not both")
     name = os.fsencode(key)
-    done = call(
+    done = call_on_keys(
         lambda client: client.put(name, content, ttl=ttl, lease=lease, holding=holding),
         quoted_key(key),
     )
@@ -155,111 +145,19 @@ def put(
 @at_option
 @stale_option
 def get(key: str, raw: bool, at: int | datetime | None, stale: float | None) -> None:
-    """Print the value of KEY.
-
-    A text value is followed by a newline. A binary value is escaped on a terminal and written
+    """A text value is followed by a newline. A binary value is escaped on a terminal and written
     unchanged to a pipe or file. Reads are linearizable unless --stale is given.
     """
     name = os.fsencode(key)
-    item = call(
+    item = call_on_keys(
         lambda client: client.get(name, revision=at or 0, max_staleness=stale), quoted_key(key)
     )
     if item is None:
-        raise _not_found(key, at)
+        raise not_found(key, at)
     if settings().json:
         write_json(json_item(item))
     else:
         write_value(item.value, raw=raw)
-
-
-@click.command(
-    cls=Command,
-    examples="""
-    kvorum delete greeting
-    kvorum delete --prefix user/
-    kvorum delete a --range-end c
-    """,
-)
-@click.argument("key", required=False)
-@click.option("--prefix", metavar="PREFIX", help="Delete all keys with this prefix.")
-@click.option("--range-end", metavar="KEY", help="Delete from KEY up to this key (exclusive).")
-@holding_option
-def delete(
-    key: str | None, prefix: str | None, range_end: str | None, holding: list[Fence] | None
-) -> None:
-    """Delete KEY, or a range of keys.
-
-    Up to 100,000 keys are deleted atomically, or 1,000 in several partitions or on a full disk. A
-    larger range is deleted in batches, as is a range in several partitions whose atomic delete
-    fails; after an error, run the command again. The command that restores the range is printed on
-    standard error.
-
-    A missing KEY is exit code 1, but an empty range is not an error.
-    """
-    if (key is None) == (prefix is None):
-        raise click.UsageError("give either KEY or --prefix")
-    if prefix is not None and range_end is not None:
-        raise click.UsageError("--range-end requires KEY and cannot be used with --prefix")
-    if prefix == "":
-        raise click.UsageError("an empty --prefix would delete every key: give a non-empty prefix")
-    if range_end is not None and "" in (key, range_end):
-        raise click.UsageError("KEY or --range-end is empty; give both bounds of the range")
-    if key is not None and range_end is None:
-        _delete_one(key, holding)
-        return
-    start = optional_bytes(key)
-    end = optional_bytes(range_end)
-    stem = optional_bytes(prefix)
-    keys = DeleteRange(start=start, end=end, prefix=stem)
-    # A revert selects keys by prefix, so the undo of a range may cover more than the range.
-    undo_prefix = range_prefix(start or b"", end or b"") if stem is None else stem
-    hint = UndoHint(undo_prefix, ("--only", "restore"), is_wider=stem is None)
-    try:
-        deletion = call(lambda client: _delete_range(client, keys, holding, hint))
-    except (Stop, KeyboardInterrupt) as error:
-        # After these errors, keys may have been deleted.
-        code = error.code if isinstance(error, Stop) else Exit.INTERRUPTED
-        is_lost_between_batches = code == Exit.LOST and hint.is_inexact
-        if code in (Exit.UNKNOWN_OUTCOME, Exit.INTERRUPTED) or is_lost_between_batches:
-            hint.show()
-        raise
-    if settings().json:
-        write_json({"deleted": deletion.deleted, "revision": deletion.revision})
-    else:
-        # A range across partitions has no revision, because each partition has its own.
-        revision = f", revision {deletion.revision}" if deletion.revision else ""
-        write_line(f"deleted {key_count(deletion.deleted)}{revision}")
-    if deletion.deleted:
-        sys.stdout.flush()
-        hint.show()
-
-
-async def _delete_range(
-    client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None, hint: UndoHint
-) -> DeleteRangeResult:
-    await hint.prepare(client)
-    done = await delete_atomically(client, keys, holding)
-    if done is None:  # nothing was deleted, for example because the range is too large
-        hint.is_inexact = True
-        done = await client.delete_range(
-            start=keys.start, end=keys.end, prefix=keys.prefix, holding=holding
-        )
-        await hint.advance_to_history(client)
-    elif done.revision and isinstance(hint.point, int):
-        hint.point = done.revision - 1  # so that the revert keeps the writes since `prepare`
-    elif done.deleted and not done.revision:  # a transaction across partitions
-        await hint.advance_to_delete(client)
-    return done
-
-
-def _delete_one(key: str, holding: list[Fence] | None) -> None:
-    done = call(lambda client: client.delete(os.fsencode(key), holding=holding), quoted_key(key))
-    if settings().json:
-        write_json({"deleted": int(done.deleted), "revision": done.revision})
-    elif done.deleted:
-        write_line(f"deleted, revision {done.revision}")
-    if not done.deleted:
-        raise _not_found(key, None)
 
 
 @click.command(
@@ -300,9 +198,7 @@ def scan(
     at: int | datetime | None,
     stale: float | None,
 ) -> None:
-    """List keys and values in key order.
-
-    Prints one line per item: key, tab, value. Newlines, tabs, backslashes and non-text bytes are
+    """Prints one line per item: key, tab, value. Newlines, tabs, backslashes and non-text bytes are
     escaped as \\n, \\t, \\\\ and \\xff. Use --output json to get the exact bytes.
 
     With --env, prints a .env file for sh and for python-dotenv, which 'kvorum import' uses. Prints
@@ -324,7 +220,7 @@ def scan(
     last = optional_bytes(end)
     pattern = optional_bytes(match)
 
-    async def count_keys(client: AsyncClient) -> int:
+    async def count_keys(client: KeyClient) -> int:
         if pattern is None:
             return await client.count(start=first, end=last, prefix=stem, max_staleness=stale)
         total = 0
@@ -340,10 +236,10 @@ def scan(
                 "--count cannot be combined with --limit, --reverse, --keys-only or --at; "
                 "omit those options to count the keys"
             )
-        _print_count(call(count_keys))
+        _print_count(call_on_keys(count_keys))
         return
 
-    async def print_items(client: AsyncClient) -> None:
+    async def print_items(client: KeyClient) -> None:
         printer = _EnvItems(stem or b"", env_reader) if env else _printer_of_items(keys_only)
         async for item in client.scan(
             start=first,
@@ -359,7 +255,7 @@ def scan(
             printer.add(item)
         printer.end()
 
-    call(print_items)
+    call_on_keys(print_items)
 
 
 def _print_count(count: int) -> None:
@@ -463,10 +359,8 @@ def cas(
     keep_ttl: bool | None,
     holding: list[Fence] | None,
 ) -> None:
-    """Set KEY only if it has the expected value.
-
-    The comparison and the write are atomic. Exits with 3 if the comparison fails. One of the values
-    may be '-' for standard input.
+    """The comparison and the write are atomic. Exits with 3 if the comparison fails. One of the
+    values may be '-' for standard input.
     """
     if keep_ttl and ttl is not None:
         raise click.UsageError("give either --ttl or --keep-ttl, not both")
@@ -483,7 +377,7 @@ def cas(
         raise click.UsageError("the new value is missing: give --set or --set-file")
     name = os.fsencode(key)
     keeps = ttl is None and keep_ttl is not False
-    done = call(
+    done = call_on_keys(
         lambda client: _compare_and_set(client, name, content, expected, ttl, keeps, holding),
         quoted_key(key),
     )
@@ -491,7 +385,7 @@ def cas(
 
 
 async def _compare_and_set(
-    client: AsyncClient,
+    client: KeyClient,
     key: bytes,
     value: bytes,
     expected: bytes | None,
@@ -537,12 +431,10 @@ def incr(
     ttl: float | None,
     holding: list[Fence] | None,
 ) -> None:
-    """Add to the integer in KEY and print the sum.
-
-    A missing key counts as 0. Exits with 5 if the sum is out of bounds or the value is not a
+    """A missing key counts as 0. Exits with 5 if the sum is out of bounds or the value is not a
     decimal 64-bit integer.
     """
-    total = call(
+    total = call_on_keys(
         lambda client: client.increment(
             os.fsencode(key), by, minimum=minimum, maximum=maximum, ttl=ttl, holding=holding
         ),
@@ -592,7 +484,7 @@ def _print_revision(done: PutResult) -> None:
         write_line(f"revision {done.revision}")
 
 
-def _not_found(key: str, at: int | datetime | None) -> Stop:
+def not_found(key: str, at: int | datetime | None) -> Stop:
     when = ""
     if at:
         when = f" at {at.isoformat()}" if isinstance(at, datetime) else f" at revision {at}"

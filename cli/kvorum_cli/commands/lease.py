@@ -20,13 +20,13 @@ from kvorum import (
     Unavailable,
     UnknownOutcome,
 )
+from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
     LeaseId,
     Seconds,
-    call,
     settings,
     show_help_without_subcommand,
 )
@@ -40,9 +40,7 @@ RETRY_SECONDS = 0.1
 @click.group(cls=CommandGroup)
 @click.pass_context
 def lease(context: click.Context) -> None:
-    """Manage leases, which delete their keys on expiry.
-
-    A lease ID is decimal, or hexadecimal as etcdctl prints it. Write 0x before a hexadecimal ID
+    """A lease ID is decimal, or hexadecimal as etcdctl prints it. Write 0x before a hexadecimal ID
     that could be read as a decimal one.
     """
     show_help_without_subcommand(context)

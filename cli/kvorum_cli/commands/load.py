@@ -13,9 +13,10 @@ from itertools import cycle
 from time import perf_counter_ns
 
 from kvorum import AsyncClient, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
+from kvorum_cli.calls import open_client
 from kvorum_cli.commands.closed_loop import Call, Samples, prepared_calls, run_workers
-from kvorum_cli.exits import stop_for
-from kvorum_cli.settings import Settings, open_client
+from kvorum_cli.sdk_errors import stop_for
+from kvorum_cli.settings import Settings
 
 Progress = Callable[[str, float, int, float], None]
 """Receives the phase, its completed fraction, the operations so far, and their rate per second.

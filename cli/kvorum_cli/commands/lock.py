@@ -17,12 +17,13 @@ from contextlib import asynccontextmanager
 import click
 
 from kvorum import AsyncClient, Job, Lock, Locked
+from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import fence_variables
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import run_while_held
-from kvorum_cli.internals import has_expired
-from kvorum_cli.settings import Command, Seconds, call, settings
+from kvorum_cli.internals.features import has_expired
+from kvorum_cli.settings import Command, Seconds, settings
 from kvorum_cli.views.output import escape, name_of, write_note
 
 TOKEN_VARIABLE = "KVORUM_FENCING_TOKEN"
@@ -65,10 +66,8 @@ wait_children_option = click.option(
 def lock(
     name: str, command: tuple[str, ...], ttl: float, wait_children: bool, no_wait: bool
 ) -> int:
-    """Run COMMAND while holding the lock NAME.
-
-    Waiters acquire the lock in order of arrival. Waits for at most --timeout if given, and
-    exits with 3 if the lock was not acquired. Otherwise exits with the code of COMMAND.
+    """Waiters acquire the lock in order of arrival. Waits for at most --timeout if given, and exits
+    with 3 if the lock was not acquired. Otherwise exits with the code of COMMAND.
 
     When COMMAND exits, its background processes get five more seconds under the lock, or unlimited
     time with --wait-children. Any that remain are reported and terminated, and the lock is

@@ -7,8 +7,9 @@ from dataclasses import asdict
 import click
 
 from kvorum import LockInfo
+from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
+from kvorum_cli.settings import Command, CommandGroup, settings, show_help_without_subcommand
 from kvorum_cli.views.output import age_text, escape, json_field, name_of, write_json, write_line
 from kvorum_cli.views.table import console, print_renderables, table_of
 from kvorum_proto.text.quoting import as_typed
@@ -19,7 +20,6 @@ SHOWN_OWNER_BYTES = 100
 @click.group(cls=CommandGroup)
 @click.pass_context
 def locks(context: click.Context) -> None:
-    """Inspect and break locks, semaphores and elections."""
     show_help_without_subcommand(context)
 
 

@@ -18,13 +18,13 @@ from collections.abc import Callable, Iterable
 import click
 
 from kvorum import AsyncClient, ClusterStatus, Member, Membership
+from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.internals import CATALOG_GROUP
+from kvorum_cli.internals.features import CATALOG_GROUP
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
     Number,
-    call,
     settings,
     show_help_without_subcommand,
     tls_paths,
@@ -59,7 +59,6 @@ start_option = click.option(
 @click.group(cls=CommandGroup)
 @click.pass_context
 def member(context: click.Context) -> None:
-    """Show and change the members of the cluster."""
     show_help_without_subcommand(context)
 
 

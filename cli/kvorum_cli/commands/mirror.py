@@ -97,10 +97,8 @@ def _side_options(function: Callable[..., None]) -> Callable[..., None]:
 def mirror(
     prefix: str | None, exclude: tuple[str, ...], holding: list[Fence] | None, **options: Any
 ) -> None:
-    """Copy keys to another cluster and follow their changes.
-
-    SOURCE and DESTINATION are comma-separated endpoints: http://HOST:PORT or https://HOST:PORT for
-    etcd, and HOST:PORT for kvorum. Values and leases are copied, but revisions are not. After a
+    """SOURCE and DESTINATION are comma-separated endpoints: http://HOST:PORT or https://HOST:PORT
+    for etcd, and HOST:PORT for kvorum. Values and leases are copied, but revisions are not. After a
     crash, run the same command again to resume.
 
     Exits with 3 if the destination has keys that the mirror did not write, and with 7 if another

@@ -19,6 +19,7 @@ from typing import TypeVar, get_args
 import click
 
 from kvorum import AsyncClient, DeadlineExceeded, Fence, Job, JobInfo, KvorumError, QueueCounts
+from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
@@ -26,12 +27,11 @@ from kvorum_cli.fences import holding_option
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import released_after_failure, run_while_held
 from kvorum_cli.input_files import standard_output
-from kvorum_cli.internals import JobState
+from kvorum_cli.internals.features import JobState
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
     Seconds,
-    call,
     confirm,
     settings,
     show_help_without_subcommand,
@@ -64,7 +64,6 @@ state_option = click.option(
 @click.group(cls=CommandGroup)
 @click.pass_context
 def queue(context: click.Context) -> None:
-    """Add, process, list and repair the jobs of queues."""
     show_help_without_subcommand(context)
 
 

@@ -22,7 +22,7 @@ from kvorum_cli.commands.restore_process import (
     restore_one,
 )
 from kvorum_cli.commands.restore_source import Source, from_archive, from_file
-from kvorum_cli.internals import revision_hint
+from kvorum_cli.internals.features import revision_hint
 from kvorum_cli.settings import (
     Command,
     Number,

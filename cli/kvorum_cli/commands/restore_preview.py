@@ -6,6 +6,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from kvorum_cli.calls import call
 from kvorum_cli.commands.backup_text import items_text
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.commands.restore_process import Options
@@ -13,7 +14,7 @@ from kvorum_cli.commands.restore_source import Source
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name
 from kvorum_cli.internals.archive import ArchivedState, time_text
-from kvorum_cli.settings import call, settings
+from kvorum_cli.settings import settings
 from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.levels import FEATURE_LEVEL

@@ -15,14 +15,15 @@ from typing import BinaryIO
 import click
 
 from kvorum import AsyncClient, Fence, PartlyReverted, Revert, RevertConflict
+from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import Point, optional_bytes
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import open_input
-from kvorum_cli.internals import revision_hint
 from kvorum_cli.internals.archive import is_archive
-from kvorum_cli.settings import Command, call, confirm, settings
+from kvorum_cli.internals.features import revision_hint
+from kvorum_cli.settings import Command, confirm, settings
 from kvorum_cli.views.output import (
     escape,
     json_field,
@@ -88,13 +89,11 @@ def revert(
     yes: bool,
     holding: list[Fence] | None,
 ) -> None:
-    """Return KEY, or a prefix, to an earlier state.
-
-    Shows the keys to delete (created since then), restore (deleted since then) and change, and asks
-    for confirmation. A key that changes after the preview is a conflict, and is not overwritten. So
-    is a deleted key that was recreated, with --only restore. Without --skip-conflicts, the exit
-    code is then 3. GLOB must match the whole key. TIME is, for example, '10m ago', 'yesterday
-    17:00' or ISO 8601.
+    """Shows the keys to delete (created since then), restore (deleted since then) and change, and
+    asks for confirmation. A key that changes after the preview is a conflict, and is not
+    overwritten. So is a deleted key that was recreated, with --only restore. Without
+    --skip-conflicts, the exit code is then 3. GLOB must match the whole key. TIME is, for example,
+    '10m ago', 'yesterday 17:00' or ISO 8601.
     """
     ranges = [key is not None, prefix is not None, everything].count(True)
     if ranges > 1 or not (ranges or match):  # --match alone implies a prefix

@@ -13,9 +13,10 @@ import click
 from rich.console import Console, RenderableType
 
 from kvorum import AsyncClient
+from kvorum_cli.calls import call
 from kvorum_cli.commands.cluster import query_nodes
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Command, UserPath, call, settings
+from kvorum_cli.settings import Command, UserPath, settings
 from kvorum_cli.views.output import json_field, name_of, write_json, write_line, write_value
 from kvorum_cli.views.ring_picture import draw
 from kvorum_cli.views.ring_view import PartitionView, RingView
@@ -42,10 +43,8 @@ PARTITION_COLUMNS = (">PARTITION", "TOKENS", "LEADER", "REPLICAS")
     help="Write a diagram to this SVG file, '-' for standard output.",
 )
 def ring(key: str | None, svg: Path | None) -> None:
-    """Show the partition placement, or locate KEY.
-
-    Lists each node's replicas, leaderships and share of the keys, and each partition's leader and
-    replicas. Exits with 4 if no node responds.
+    """Lists each node's replicas, leaderships and share of the keys, and each partition's leader
+    and replicas. Exits with 4 if no node responds.
     """
     if key is not None and svg is not None:
         raise click.UsageError(

@@ -15,8 +15,9 @@ from dataclasses import asdict
 import click
 
 from kvorum import AsyncClient, TransactionInfo
+from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
+from kvorum_cli.settings import Command, CommandGroup, settings, show_help_without_subcommand
 from kvorum_cli.views.output import write_json, write_line
 from kvorum_cli.views.table import console, print_renderables, table_of
 
@@ -26,7 +27,6 @@ SHOWN_ID_LENGTH = 12
 @click.group(cls=CommandGroup)
 @click.pass_context
 def transactions(context: click.Context) -> None:
-    """Inspect unfinished transactions and their locks."""
     show_help_without_subcommand(context)
 
 

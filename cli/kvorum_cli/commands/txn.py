@@ -29,12 +29,13 @@ from kvorum import (
     Txn,
     TxnResult,
 )
-from kvorum_cli.commands.kv import STANDARD_INPUT, item_line, read_file
+from kvorum_cli.calls import call
+from kvorum_cli.commands.kv import item_line, read_file
 from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
-from kvorum_cli.internals import apply_txn
-from kvorum_cli.settings import Command, call, settings
+from kvorum_cli.internals.features import apply_txn
+from kvorum_cli.settings import STANDARD_INPUT, Command, settings
 from kvorum_cli.views.output import (
     escape,
     json_field,
@@ -67,9 +68,7 @@ escape.
 )
 @holding_option
 def txn(file: str, holding: list[Fence] | None) -> None:
-    """Apply operations atomically, subject to conditions.
-
-    \b
+    """\b
     when                          # if all hold, run 'then', otherwise 'else'
       value greeting = hello      # value, version, create_revision, mod_revision
       version greeting > 3        # with = != < >

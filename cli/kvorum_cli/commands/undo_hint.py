@@ -2,11 +2,11 @@
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
-from kvorum_cli.internals import before_prepared_deletes, readable_point
+from kvorum_cli.internals.features import before_prepared_deletes, readable_point
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import write_note
 from kvorum_proto.text.quoting import as_typed
@@ -84,7 +84,7 @@ class UndoHint:
         words += ["--to", target]
         chosen = settings()
         # Unlike the other settings, a namespace is printed even if it comes from the environment.
-        chosen = replace(chosen, namespace=chosen.namespace_or_default or chosen.namespace)
+        chosen = chosen._replace(namespace=chosen.namespace_or_default or chosen.namespace)
         for field in CONNECTION:
             if (value := getattr(chosen, field)) is not None:
                 words += [f"--{field.replace('_', '-')}", value]

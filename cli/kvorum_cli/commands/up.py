@@ -87,9 +87,7 @@ def up(
     dns: bool,
     tls: bool | None,
 ) -> None:
-    """Run a cluster on this machine until Ctrl-C.
-
-    If --data already contains a cluster, it restarts with its original settings and the highest
+    """If --data already contains a cluster, it restarts with its original settings and the highest
     feature level, unless KVORUM_INITIAL_LEVEL is lower. Node options are read from the environment:
     KVORUM_LOG_LEVEL=debug kvorum up.
 
@@ -158,9 +156,7 @@ def _missing(cluster: LocalCluster, *, detach: bool) -> list[ManifestNode]:
     help=f"Data directory of 'kvorum up'. [{DATA_DEFAULT}]",
 )
 def down(data: Path) -> None:
-    """Stop the cluster of 'kvorum up'.
-
-    The data is kept. Works from any shell, even if 'up' was killed. A node that does not stop
+    """The data is kept. Works from any shell, even if 'up' was killed. A node that does not stop
     within six seconds is killed. Exits with 1 if no node is running.
     """
     cluster = LocalCluster.find(data)

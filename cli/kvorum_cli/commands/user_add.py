@@ -14,9 +14,10 @@ from pathlib import Path
 import click
 
 from kvorum import Accounts, AsyncClient, Grant, InvalidRequest
+from kvorum_cli.calls import call
 from kvorum_cli.commands.cert import json_issued, print_user_certificate, require_cryptography
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.internals import FIRST_KEY, TO_THE_END, grant_atomically, prefix_end
+from kvorum_cli.internals.features import FIRST_KEY, TO_THE_END, grant_atomically, prefix_end
 from kvorum_cli.passwords import NEW_PASSWORD_FILE, read_new_password
 from kvorum_cli.settings import (
     CAPABILITIES,
@@ -24,7 +25,6 @@ from kvorum_cli.settings import (
     DAYS_DEFAULT,
     Command,
     UserPath,
-    call,
     settings,
 )
 from kvorum_cli.views.output import write_json, write_note, write_stderr

@@ -13,15 +13,15 @@ from typing import Any
 import click
 
 from kvorum import Accounts, AsyncClient, Grant, Identity
+from kvorum_cli.calls import call
 from kvorum_cli.commands.user_add import add
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.internals import FIRST_KEY, TO_THE_END
+from kvorum_cli.internals.features import FIRST_KEY, TO_THE_END
 from kvorum_cli.passwords import NEW_PASSWORD_FILE, read_new_password
 from kvorum_cli.settings import (
     CAPABILITIES,
     Command,
     CommandGroup,
-    call,
     settings,
     show_help_without_subcommand,
 )
@@ -44,21 +44,18 @@ ADMIN = "admin"
 @click.group(cls=CommandGroup)
 @click.pass_context
 def user(context: click.Context) -> None:
-    """Show and change the users of the cluster."""
     show_help_without_subcommand(context)
 
 
 @click.group(cls=CommandGroup)
 @click.pass_context
 def role(context: click.Context) -> None:
-    """Show and change roles and their permissions."""
     show_help_without_subcommand(context)
 
 
 @click.group(cls=CommandGroup)
 @click.pass_context
 def auth(context: click.Context) -> None:
-    """Enable, disable and inspect authentication."""
     show_help_without_subcommand(context)
 
 
@@ -519,7 +516,6 @@ def rotate_key() -> None:
     """,
 )
 def whoami() -> None:
-    """Show your user, roles and permissions."""
     identity = call(lambda client: client.whoami())
     if identity.auth_enabled and not identity.user:
         raise Stop(

@@ -12,9 +12,10 @@ from dataclasses import asdict
 import click
 
 from kvorum import AsyncClient, ClusterStatus, StateComparison
+from kvorum_cli.calls import call
 from kvorum_cli.commands.cluster import check_all_partitions_reachable
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Command, call, settings
+from kvorum_cli.settings import Command, settings
 from kvorum_cli.views.output import write_json, write_line
 
 VERIFY_SECONDS = 60.0
@@ -29,9 +30,7 @@ VERIFY_SECONDS = 60.0
     """,
 )
 def verify() -> None:
-    """Check that the replicas of every group are identical.
-
-    Exits with 3 if replicas differ, with 8 if too few replicas responded, and with 9 if no
+    """Exits with 3 if replicas differ, with 8 if too few replicas responded, and with 9 if no
     responding node has a replica of some partition.
     """
     timeout = max(VERIFY_SECONDS, settings().timeout_seconds)

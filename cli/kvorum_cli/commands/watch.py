@@ -23,11 +23,12 @@ from typing import Any, Literal
 import click
 
 from kvorum import AsyncClient, Compacted, Event, Watch
+from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import optional_bytes
 from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.event_command import EventCommand
-from kvorum_cli.settings import INT64_MAX, Command, Number, call, settings
+from kvorum_cli.settings import INT64_MAX, Command, Number, settings
 from kvorum_cli.views.output import (
     as_variable,
     escape,
@@ -108,10 +109,8 @@ def watch(
     command: str | None,
     batch: bool,
 ) -> None:
-    """Print every change of KEY, a prefix, or all keys.
-
-    Prints one tab-separated line per change: revision, put or delete, key and value, escaped as in
-    'kvorum scan'. Runs until Ctrl-C and survives node failures.
+    """Prints one tab-separated line per change: revision, put or delete, key and value, escaped as
+    in 'kvorum scan'. Runs until Ctrl-C and survives node failures.
 
     With --exec, the shell runs COMMAND for each change, one at a time. COMMAND reads the value (or,
     with --output json, the whole event) from standard input. Its environment has KVORUM_EVENT_KIND,

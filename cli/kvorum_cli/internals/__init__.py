@@ -1,93 +1,10 @@
 """The CLI's only access to the SDK's private modules, which `.importlinter` enforces.
 
-This module imports only small modules and those that ``import kvorum`` has already loaded. The
-archive is in ``internals.archive``, so that the other commands start without it.
+The modules are split by their import time. This one serves ``--help``, ``keys`` serves the key
+commands, ``features`` the other commands, and ``archive`` those that use an archive.
 """
 
-from collections.abc import Iterable, Sequence
-from datetime import datetime
+from kvorum._options import DEFAULT_ENDPOINTS, Balancing, Transport
+from kvorum._version import __version__
 
-from kvorum import AsyncClient, ClusterStatus, Fence, Grant, Job, Lock
-from kvorum._archive.errors import ArchiveIOError, InvalidArchive
-from kvorum._cluster.members import _change
-from kvorum._cluster.problems import COMPACTION_WARNING
-from kvorum._cluster.status import cluster_status
-from kvorum._core.routing import CATALOG_GROUP
-from kvorum._kv import past_cuts
-from kvorum._kv.enclosing import Block
-from kvorum._kv.timeline import Timeline, key_or_prefix
-from kvorum._operations import FIRST_KEY, REQUEST_BYTES_CEILING, TO_THE_END, prefix_end
-from kvorum._recipes.queues.info import JobState
-from kvorum._transactions.spanning import apply_txn, delete_atomically
-from kvorum._undo.reach import undo_since
-from kvorum._undo.sources import revision_hint
-from kvorum_proto.command_pb2 import ChangeRole, Submission
-
-__all__ = [
-    "CATALOG_GROUP",
-    "COMPACTION_WARNING",
-    "FIRST_KEY",
-    "REQUEST_BYTES_CEILING",
-    "TO_THE_END",
-    "ArchiveIOError",
-    "InvalidArchive",
-    "JobState",
-    "apply_txn",
-    "before_prepared_deletes",
-    "delete_atomically",
-    "fence_context",
-    "grant_atomically",
-    "has_expired",
-    "prefix_end",
-    "readable_point",
-    "revision_hint",
-    "script_fence",
-    "status_at",
-    "undo_since",
-]
-
-
-async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
-    timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
-    return await timeline.readable_point(point)
-
-
-async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
-    timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
-    return await past_cuts.before_prepared_deletes(timeline, point)
-
-
-def fence_context(fence: Fence) -> None:
-    """If `fence` is exclusive, make it a default of all later writes in the current context."""
-    _, kind, name, holder = fence._key.split(b"\0")
-    is_shared = kind in (b"queue", b"semaphore") or holder.startswith(b"read/")
-    if fence._job_group or not is_shared:
-        # Only a node can detect the loss of another process's hold.
-        Block().start(fence, (kind, name, fence._job_group), loss=lambda: None)
-
-
-def script_fence(held: Lock | Job) -> Fence:
-    """Return the fence of `held`, with the group of a job, which `fence_context` needs."""
-    fence = held.fence
-    group = held.group if isinstance(held, Job) else None
-    return Fence(fence._cluster, fence._key, fence._token, group or b"")
-
-
-def has_expired(lock: Lock) -> bool:
-    """Return whether the acquired `lock` was lost because it could not be renewed in time."""
-    return not lock.held and lock._taken().kept_lease.is_overdue
-
-
-async def grant_atomically(
-    client: AsyncClient, role: str, grants: Iterable[Grant], capabilities: Iterable[str]
-) -> None:
-    """Like `client.grant`, for several ranges in one change."""
-    change = ChangeRole(name=role, capabilities_granted=capabilities)
-    for one in grants:
-        change.granted.add(key=one.key, range_end=one.range_end, read=one.read, write=one.write)
-    await _change(client._caller, Submission(change_role=change), None)
-
-
-async def status_at(client: AsyncClient, endpoints: Sequence[str], timeout: float) -> ClusterStatus:
-    """Return `client.cluster_status`, but start at `endpoints` instead of the client's own."""
-    return await cluster_status(client._caller.environment.dial, endpoints, timeout)
+__all__ = ["DEFAULT_ENDPOINTS", "Balancing", "Transport", "__version__"]

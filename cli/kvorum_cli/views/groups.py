@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.table import Table
 
 from kvorum import GroupStatus, NodeStatus
-from kvorum_cli.internals import CATALOG_GROUP
+from kvorum_cli.internals.features import CATALOG_GROUP
 from kvorum_cli.views.table import side_by_side
 
 LOG_COLUMNS = (

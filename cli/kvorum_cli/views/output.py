@@ -14,10 +14,12 @@ import json
 import os
 import sys
 from datetime import timedelta
-from typing import BinaryIO, TextIO
+from typing import TYPE_CHECKING, BinaryIO, TextIO
 
-from kvorum import Item
 from kvorum_proto.text.quoting import hex_escaped, printable
+
+if TYPE_CHECKING:
+    from kvorum import Item
 
 SHOWN_BYTES_MAX = 1024
 ERROR_HANDLER = "kvorum-escape"

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kvorum import NodeStatus
-from kvorum_cli.internals import CATALOG_GROUP
+from kvorum_cli.internals.features import CATALOG_GROUP
 from kvorum_cli.views.groups import known_groups
 from kvorum_cli.views.output import counted
 

@@ -22,7 +22,7 @@ from rich.table import Table
 from rich.text import Text
 
 from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
-from kvorum_cli.internals import CATALOG_GROUP
+from kvorum_cli.internals.features import CATALOG_GROUP
 from kvorum_cli.views.output import counted
 from kvorum_proto.text.amounts import human_size
 from kvorum_proto.wire.rules import FROZEN_ALARM

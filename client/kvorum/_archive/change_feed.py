@@ -15,7 +15,7 @@ from kvorum._core.results import Decoder
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import Compacted, FutureRevision
 from kvorum._kv.key_value import KeyValue
-from kvorum._types import ArchiveStatus
+from kvorum._types.status import ArchiveStatus
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import (
     ChangePage,

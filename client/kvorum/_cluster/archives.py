@@ -6,7 +6,7 @@ from dataclasses import replace
 from kvorum._core.results import DONE
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._io.caller import Caller
-from kvorum._types import ArchiveStatus, ClusterStatus, Problem
+from kvorum._types.status import ArchiveStatus, ClusterStatus, Problem
 from kvorum_proto.command_pb2 import CommandBatch, RecordArchive, Submission
 from kvorum_proto.net.certificate_expiry import describe_remaining
 from kvorum_proto.text.quoting import as_typed

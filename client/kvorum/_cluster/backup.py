@@ -54,7 +54,9 @@ from kvorum._io.logger import LOGGER
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import RESERVED, TO_THE_END
 from kvorum._transactions.global_read_lock import global_read_lock
-from kvorum._types import BackupSummary, ClusterStatus, Duration
+from kvorum._types import Duration
+from kvorum._types.maintenance import BackupSummary
+from kvorum._types.status import ClusterStatus
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query

@@ -5,7 +5,8 @@ import asyncio
 from kvorum._errors import Unavailable
 from kvorum._io.channel import failure_of, request
 from kvorum._kv.key_value import KeyValue
-from kvorum._types import Duration, Grant, Identity
+from kvorum._types import Duration
+from kvorum._types.accounts import Grant, Identity
 from kvorum_proto.auth_pb2 import WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.wire.stream import StreamBroken
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from kvorum._types import ClusterStatus, LimitUsage, Problem
+from kvorum._types.status import ClusterStatus, LimitUsage, Problem
 
 WARNING_PART = 0.8
 NODE_REMEDIES = {

@@ -16,7 +16,8 @@ from kvorum._errors import InvalidRequest, UnknownOutcome
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
-from kvorum._types import Duration, Member, Membership
+from kvorum._types import Duration
+from kvorum._types.membership import Member, Membership
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.text.quoting import as_typed
 

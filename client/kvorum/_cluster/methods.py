@@ -8,14 +8,9 @@ from kvorum._core.results import COMPACT, DELETE_RANGE
 from kvorum._errors import InvalidRequest, PermissionDenied, Unavailable
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import FIRST_KEY, as_whole
-from kvorum._types import (
-    ClusterStatus,
-    Duration,
-    LimitUsage,
-    NodeStatus,
-    ReclaimedSpace,
-    StateComparison,
-)
+from kvorum._types import Duration
+from kvorum._types.maintenance import ReclaimedSpace, StateComparison
+from kvorum._types.status import ClusterStatus, LimitUsage, NodeStatus
 from kvorum_proto.command_pb2 import CommandBatch
 
 

@@ -4,7 +4,8 @@ from kvorum._core.dispatch import Dispatcher
 from kvorum._core.routing import RoutingTable
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import as_key
-from kvorum._types import Bytes, Duration, Partition
+from kvorum._types import Bytes, Duration
+from kvorum._types.membership import Partition
 
 
 class PartitionMethods(KeyValue):

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from kvorum._cluster.archives import archive_problems
 from kvorum._cluster.limit_usage import limit_problems
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._types import (
+from kvorum._types.status import (
     ClusterStatus,
     FaultTolerance,
     GroupStatus,

@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from kvorum._cluster.status import endpoint_of
 from kvorum._errors import Unavailable
 from kvorum._io.channel import Dial, failure_of, responses
-from kvorum._types import ClusterStatus, NodeStatus, ReclaimedSpace
+from kvorum._types.maintenance import ReclaimedSpace
+from kvorum._types.status import ClusterStatus, NodeStatus
 from kvorum_proto.cluster_pb2 import ReclaimProgress, ReclaimRequest
 from kvorum_proto.wire.stream import StreamBroken
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from kvorum._cluster.archives import archives_of
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, Problem
+from kvorum._types.status import ClusterStatus, GroupStatus, NodeStatus, Problem
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 from kvorum_proto.text.amounts import human_size
 

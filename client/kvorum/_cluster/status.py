@@ -11,17 +11,17 @@ from functools import partial
 from kvorum._errors import PermissionDenied, Unauthenticated, Unavailable
 from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import Dial, PinnedEndpoint, failure_of, request
-from kvorum._types import (
+from kvorum._types.maintenance import StateComparison
+from kvorum._types.membership import Partition
+from kvorum._types.status import (
     Activity,
     ArchiveStatus,
     ClusterStatus,
     GroupStatus,
     LimitUsage,
     NodeStatus,
-    Partition,
     PeerStatus,
     ReplicaStatus,
-    StateComparison,
 )
 from kvorum_proto import cluster_pb2 as wire
 from kvorum_proto.wire.stream import StreamBroken

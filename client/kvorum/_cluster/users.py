@@ -12,7 +12,8 @@ from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import DeadlineExceeded, InvalidRequest, Unavailable
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import FIRST_KEY, TO_THE_END, as_key, as_text, range_of
-from kvorum._types import Accounts, Bytes, Duration
+from kvorum._types import Bytes, Duration
+from kvorum._types.accounts import Accounts
 from kvorum_proto.command_pb2 import (
     ChangeRole,
     Grant,

@@ -16,15 +16,12 @@ node. If no node is healthy, the client tries the nodes one by one, as in the `"
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Literal, TypeAlias
 
 from kvorum._core.call import Request
 from kvorum._core.directory import Directory
 from kvorum._core.link import SILENCE_SECONDS, Link, LinkState
 from kvorum._core.route import ALL_WAITING, Route
-
-Balancing: TypeAlias = Literal["sticky", "round_robin", "least_loaded"]
-"""How a client chooses among the replicas that can serve a read or a watch."""
+from kvorum._options import Balancing
 
 
 class Balancer:

@@ -18,7 +18,7 @@ Invariants:
 
 from collections.abc import Callable, Iterator, Sequence
 
-from kvorum._core.balancing import Balancer, Balancing
+from kvorum._core.balancing import Balancer
 from kvorum._core.call import (
     CommandCall,
     Outcome,
@@ -50,6 +50,7 @@ from kvorum._errors import (
     from_wire,
 )
 from kvorum._operations import REQUEST_BYTES_CEILING, REQUEST_BYTES_MAX
+from kvorum._options import Balancing
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import PartitionTable, Replies, ServerFrame, ServerHello
 from kvorum_proto.levels import OLDEST_LEVEL, level_rejection

@@ -7,10 +7,9 @@ An address has the form `host:port`. Only the syntax is checked, not the reachab
 from collections.abc import Mapping, Sequence
 
 from kvorum._errors import InvalidRequest
+from kvorum._options import DEFAULT_ENDPOINTS
 from kvorum_proto.net.endpoints import Endpoint, parse_endpoint
 
-DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
-"""The addresses of a local cluster started by `kvorum up`."""
 ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
 
 

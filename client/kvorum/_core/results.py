@@ -10,25 +10,18 @@ from typing import Generic, TypeVar
 
 from kvorum._operations import Get, Operation, Txn
 from kvorum._types import (
-    Accounts,
     DeleteRangeResult,
     DeleteResult,
     Event,
-    ExpectedMember,
-    Grant,
-    GroupMembers,
     Item,
-    LeaseInfo,
-    Member,
-    Membership,
     OperationResult,
     PutResult,
-    RevokedCertificate,
-    Role,
     ScanResult,
     TxnResult,
-    User,
 )
+from kvorum._types.accounts import Accounts, Grant, RevokedCertificate, Role, User
+from kvorum._types.coordination import LeaseInfo
+from kvorum._types.membership import ExpectedMember, GroupMembers, Member, Membership
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchEvent
 

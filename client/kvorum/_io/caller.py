@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn, TypeAlias, TypeVar
 
-from kvorum._core.balancing import Balancing
 from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.dispatch import Dispatcher
 from kvorum._core.results import DECIDED, REVISION, VALIDATED, Decoder
@@ -32,6 +31,7 @@ from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS
 from kvorum._io.tracing import SpanTarget
 from kvorum._operations import as_timeout
+from kvorum._options import Balancing
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 from kvorum_proto.kv_pb2 import WatchCreate

@@ -7,7 +7,7 @@ closes its connection. The state machines in `_core` decide when to reconnect.
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Literal, Protocol, TypeAlias, runtime_checkable
+from typing import Protocol, TypeAlias, runtime_checkable
 
 from kvorum._errors import (
     KvorumError,
@@ -74,10 +74,6 @@ class FrameStream(Protocol):
     async def close(self) -> None:
         """Close the stream and its connection. Idempotent."""
         ...
-
-
-Transport: TypeAlias = Literal["frames", "grpc"]
-"""The wire transport: `"frames"` over TCP, or `"grpc"` for networks that allow only HTTP/2."""
 
 
 class Dialled(Protocol):

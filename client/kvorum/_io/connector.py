@@ -8,10 +8,11 @@ from functools import partial
 from typing import Any, Literal, TypeAlias
 
 from kvorum._errors import InvalidRequest
-from kvorum._io.channel import UNAUTHENTICATED, Dialled, LookUp, Transport
+from kvorum._io.channel import UNAUTHENTICATED, Dialled, LookUp
 from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import LoggedIn, Login
 from kvorum._io.relays import ATTEMPTS, Relays
+from kvorum._options import Transport
 from kvorum_proto.net.endpoints import Answer, DnsName, is_loopback
 from kvorum_proto.net.tls import (
     WRONG_HOST,

@@ -15,11 +15,12 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from kvorum._core.log import Log
-from kvorum._io.channel import Connect, Dial, LookUp, Stream, Transport
+from kvorum._io.channel import Connect, Dial, LookUp, Stream
 from kvorum._io.connector import Connector, Encryption
 from kvorum._io.logger import LOGGER
 from kvorum._io.login import Login
 from kvorum._io.relays import Relays
+from kvorum._options import Transport
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.stream import dial

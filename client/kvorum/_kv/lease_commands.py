@@ -13,7 +13,8 @@ from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS, wait_for_key_deletion
 from kvorum._kv.reading import allow_staleness
 from kvorum._operations import as_int64, as_key, as_ttl_ms, as_whole
-from kvorum._types import Bytes, Duration, LeaseInfo
+from kvorum._types import Bytes, Duration
+from kvorum._types.coordination import LeaseInfo
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 
 T = TypeVar("T")

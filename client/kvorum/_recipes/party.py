@@ -27,7 +27,8 @@ from kvorum._operations import as_payload, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
-from kvorum._types import Bytes, Duration, Participant
+from kvorum._types import Bytes, Duration
+from kvorum._types.coordination import Participant
 
 RETRY_SHARE = 0.1
 """The delay between attempts to rejoin, as a fraction of the TTL."""

@@ -23,7 +23,7 @@ from kvorum._errors import (
     TransactionAborted,
     UnknownOutcome,
 )
-from kvorum._types import TransactionInfo
+from kvorum._types.coordination import TransactionInfo
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import (
     ABORTED,

@@ -25,7 +25,8 @@ from kvorum._transactions.coordinator import (
 from kvorum._transactions.early_locks import early_locks
 from kvorum._transactions.retries import Retries
 from kvorum._transactions.transactions import RETRIED, BlockingTransaction, Protocol, Transaction
-from kvorum._types import Duration, TransactionInfo
+from kvorum._types import Duration
+from kvorum._types.coordination import TransactionInfo
 from kvorum_proto.command_pb2 import (
     ABORTED,
     COMMITTED,

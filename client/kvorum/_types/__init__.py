@@ -1,8 +1,9 @@
-"""The immutable result types of this library, in one module per subject. Import them from here."""
+"""The immutable result types of this library, in one module per subject.
 
-from kvorum._types.accounts import Accounts, Grant, Identity, RevokedCertificate, Role, User
+Only the types for keys are available here, so that `KeyClient` loads without the others.
+"""
+
 from kvorum._types.aliases import Bytes, Duration, MaybeNone, Time
-from kvorum._types.coordination import LeaseInfo, Participant, TransactionInfo
 from kvorum._types.keys import (
     DeleteRangeResult,
     DeleteResult,
@@ -15,63 +16,20 @@ from kvorum._types.keys import (
     TxnResult,
     decode_value,
 )
-from kvorum._types.maintenance import BackupSummary, ReclaimedSpace, StateComparison
-from kvorum._types.membership import ExpectedMember, GroupMembers, Member, Membership, Partition
-from kvorum._types.status import (
-    Activity,
-    ArchiveStatus,
-    ClusterStatus,
-    FaultTolerance,
-    GroupStatus,
-    LimitUsage,
-    NodeStatus,
-    PeerStatus,
-    Problem,
-    ReplicaStatus,
-    Severity,
-)
 
 __all__ = [
-    "Accounts",
-    "Activity",
-    "ArchiveStatus",
-    "BackupSummary",
     "Bytes",
-    "ClusterStatus",
     "DeleteRangeResult",
     "DeleteResult",
     "Duration",
     "Event",
-    "ExpectedMember",
-    "FaultTolerance",
-    "Grant",
-    "GroupMembers",
-    "GroupStatus",
-    "Identity",
     "Item",
-    "LeaseInfo",
     "LevelEntry",
-    "LimitUsage",
     "MaybeNone",
-    "Member",
-    "Membership",
-    "NodeStatus",
     "OperationResult",
-    "Participant",
-    "Partition",
-    "PeerStatus",
-    "Problem",
     "PutResult",
-    "ReclaimedSpace",
-    "ReplicaStatus",
-    "RevokedCertificate",
-    "Role",
     "ScanResult",
-    "Severity",
-    "StateComparison",
     "Time",
-    "TransactionInfo",
     "TxnResult",
-    "User",
     "decode_value",
 ]

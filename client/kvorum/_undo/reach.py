@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterable
 from datetime import UTC, datetime
 
-from kvorum._types import NodeStatus
+from kvorum._types.status import NodeStatus
 
 
 def undo_since(nodes: Iterable[NodeStatus]) -> str | None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvorum._errors import KvorumError
-from kvorum._types import NodeStatus
+from kvorum._types.status import NodeStatus
 from kvorum.testing._clients import probe_client
 from kvorum_proto.runtime.clock import boot_time
 

@@ -3,7 +3,6 @@
 import os
 import re
 import shlex
-from pathlib import Path
 
 _ESCAPES = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
@@ -33,7 +32,7 @@ def hex_escaped(character: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in character.encode(errors=errors))
 
 
-def as_typed(word: str | Path) -> str:
+def as_typed(word: str | os.PathLike[str]) -> str:
     r"""Quote `word` for any POSIX shell, on one line. Dash does not support ``$'...'``.
 
     >>> print(as_typed("n1"), as_typed("CORP\\dave"), as_typed("new\nline"))

@@ -313,3 +313,20 @@ def test_env_file_round_trips_through_a_prefix(kvorum: Shell, tmp_path: Path) ->
     kvorum("put", "env/db/host", "db1")
     assert "env/db/host" in kvorum("scan", "--prefix", "env/", "--match", "*/db/*", "--env", code=5)
     assert "cannot be combined" in kvorum("scan", "--env", "--keys-only", code=2)
+
+
+@pytest.mark.parametrize("line", ["put k 2", "get k", "get missing", "incr k", "scan --prefix k"])
+def test_key_command_imports_no_other_feature(cluster: Cluster, store: Client, line: str) -> None:
+    store.put("k", "1")
+    words = [*line.split(), "--endpoints", cluster.endpoints, "--timeout", "30"]
+    program = (
+        "import sys\nfrom kvorum_cli.main import run\n"
+        f"code = run({words!r})\nprint(*sys.modules)\nsys.exit(code)"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == (1 if line == "get missing" else 0), done.stderr
+    modules = set(done.stdout.splitlines()[-1].split())
+    assert "kvorum._key_client" in modules
+    assert not modules & {"kvorum._client", "kvorum._recipes", "kvorum._types.status"}

@@ -20,9 +20,9 @@ from kvorum._transactions.coordinator import Coordinator
 from kvorum._transactions.round import send_round
 from kvorum._undo import review as revert_review
 from kvorum._undo.history import BULK_KEYS_MIN
+from kvorum_cli.commands.delete import _delete_range
 from kvorum_cli.commands.importing import Spool, Writer
 from kvorum_cli.commands.key_files import FileEntry
-from kvorum_cli.commands.kv import _delete_range
 from kvorum_cli.commands.undo_hint import UndoHint
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX

@@ -5,7 +5,8 @@ from pathlib import Path
 import click
 import pytest
 
-from kvorum_cli.settings import Settings, login_of, tls_paths
+from kvorum_cli.calls import login_of
+from kvorum_cli.settings import Settings, tls_paths
 
 
 @pytest.mark.parametrize(

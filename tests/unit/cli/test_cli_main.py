@@ -27,6 +27,7 @@ from kvorum_cli.commands.queue import queue
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import COMMANDS, cli, main, run
+from kvorum_cli.sdk_errors import stop_for
 from tests.kit.cluster import UNREACHABLE
 
 HINT = "give seconds, or units as in 500ms, 90s, 1h30m or 2d"
@@ -285,19 +286,19 @@ def test_unreachable_cluster_error_has_one_remedy(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     error = kvorum.Unavailable("no endpoint could serve get")
-    message = str(exits.stop_for(error, "get 'x'", endpoints_given=False))
+    message = str(stop_for(error, "get 'x'", endpoints_given=False))
     assert message == (
         "no endpoint could serve get; start a cluster with 'kvorum up', or select one with "
         "--endpoints"
     )
-    assert str(exits.stop_for(error, "get 'x'", endpoints_given=True)) == f"{error}; {CHECK_NODES}"
+    assert str(stop_for(error, "get 'x'", endpoints_given=True)) == f"{error}; {CHECK_NODES}"
     specific = kvorum.Unavailable("n1:1 does not respond; back up from another node")
-    assert str(exits.stop_for(specific, "backup save", endpoints_given=True)) == str(specific)
+    assert str(stop_for(specific, "backup save", endpoints_given=True)) == str(specific)
 
 
 def test_error_without_leader_suggests_doctor() -> None:
     error = kvorum.Unavailable("no endpoint could serve get: n1:1 no leader of the group is known")
-    message = str(exits.stop_for(error, "get 'x'", endpoints_given=False))
+    message = str(stop_for(error, "get 'x'", endpoints_given=False))
     assert message == f"{error}; run 'kvorum doctor' to see which nodes are down"
 
 
@@ -379,7 +380,7 @@ def test_balancing_comes_from_the_option_or_the_environment(
     ids=lambda value: type(value).__name__,
 )
 def test_client_errors_map_to_exit_codes(error: kvorum.KvorumError, code: int) -> None:
-    assert exits.stop_for(error, "get 'k'", endpoints_given=True).code == code
+    assert stop_for(error, "get 'k'", endpoints_given=True).code == code
 
 
 def test_error_message_is_joined_into_one_line() -> None:

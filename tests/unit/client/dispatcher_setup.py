@@ -6,12 +6,12 @@ The dispatcher is the real one, and its frames are parsed as a node would parse 
 from dataclasses import dataclass
 from typing import Any
 
-from kvorum._core.balancing import Balancing
 from kvorum._core.call import CommandCall, Outcome, QueryCall
 from kvorum._core.dispatch import Dispatcher
 from kvorum._core.link import Link
 from kvorum._core.results import GET, INCREMENT, PUT, Decoder
 from kvorum._errors import KvorumError
+from kvorum._options import Balancing
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import (
     ClientFrame,

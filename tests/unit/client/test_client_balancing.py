@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from kvorum._core.balancing import Balancing, fair_share
+from kvorum._core.balancing import fair_share
 from kvorum._core.link import SILENCE_SECONDS
 from kvorum._core.node_health import (
     EJECTION_RESET_SECONDS,
@@ -13,6 +13,7 @@ from kvorum._core.node_health import (
     NodeHealth,
 )
 from kvorum._core.retry_queue import RetryQueue
+from kvorum._options import Balancing
 from kvorum_proto import command_pb2 as wire
 from tests.unit.client.dispatcher_setup import NODES, Request, Setup, error_result
 

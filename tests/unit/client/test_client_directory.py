@@ -3,10 +3,11 @@
 import pytest
 
 from kvorum._core.directory import PROBE_SECONDS, SEARCH_SECONDS, Directory
-from kvorum._core.endpoints import DEFAULT_ENDPOINTS, parse_endpoints
+from kvorum._core.endpoints import parse_endpoints
 from kvorum._core.link import AVOID_SUSPECT_SECONDS, Link
 from kvorum._core.route import REDIRECTS_MAX, Route
 from kvorum._errors import InvalidRequest
+from kvorum._options import DEFAULT_ENDPOINTS
 from kvorum_proto.command_pb2 import NOT_LEADER, Error
 from kvorum_proto.kv_pb2 import ServerHello
 

@@ -18,7 +18,8 @@ from kvorum._core.endpoints import parse_endpoints
 from kvorum._core.log import SILENT
 from kvorum._io import tracing
 from kvorum._io.tracing import SpanTarget
-from kvorum_cli.settings import Settings, open_client
+from kvorum_cli.calls import open_client
+from kvorum_cli.settings import Settings
 from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import UNREACHABLE
 from tests.kit.frozen_error import FrozenError, raise_frozen

@@ -24,22 +24,44 @@ def loaded(program: str) -> set[str]:
     return set(json.loads(done.stdout.splitlines()[-1]))
 
 
+def command(*words: str) -> str:
+    return f"from kvorum_cli.main import run; run({[*words]!r})"
+
+
+COMPLETION = """
+import contextlib, os
+os.environ.update(_KVORUM_COMPLETE="zsh_complete", COMP_WORDS="kvorum ", COMP_CWORD="1")
+from kvorum_cli.main import run
+with contextlib.suppress(SystemExit):
+    run([])
+"""
+REQUESTS = ("asyncio", "google.protobuf", "kvorum._errors", "kvorum_cli.commands")
+"""The modules that only a command that runs needs."""
+
+
 @pytest.mark.parametrize(
     ("program", "unwanted"),
     [
-        (
-            "from kvorum_cli.main import run; run(['--help']); run(['completion', 'zsh'])",
-            ("aiohttp", "cryptography", "dns", "grpc", "rocksdict"),
-        ),
-        (
-            "from kvorum_cli.main import run\n"
-            f"run(['get', 'a', '--endpoints', {UNREACHABLE!r}, '--timeout', '0.01'])",
+        pytest.param(command("--help"), (*SLOW, *REQUESTS), id="help"),
+        pytest.param(COMPLETION, (*SLOW, *REQUESTS), id="completion"),
+        pytest.param(
+            command("get", "a", "--endpoints", UNREACHABLE, "--timeout", "0.01"),
             (*SLOW, *OTHER_SUBCOMMANDS, "kvorum_proto.net.lookup"),
+            id="failed get",
         ),
-        ("import kvorum", SLOW),
+        pytest.param("import kvorum", SLOW, id="library"),
     ],
-    ids=["help", "get", "library"],
 )
 def test_startup_imports_no_slow_modules(program: str, unwanted: tuple[str, ...]) -> None:
     found = loaded(program)
     assert [name for name in unwanted if name in found] == []
+
+
+def test_library_is_complete_after_the_cli_has_deferred_it() -> None:
+    loaded(
+        "import kvorum_cli.main, pickle\n"
+        "from kvorum import *\n"
+        "assert repr(Client) == \"<class 'kvorum.Client'>\"\n"
+        "assert pickle.loads(pickle.dumps(Conflict)) is Conflict\n"
+        "assert not hasattr(sys.modules['kvorum'], 'missing')"
+    )

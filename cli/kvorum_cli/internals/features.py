@@ -1,0 +1,69 @@
+"""The private parts of the SDK that need the whole library."""
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+
+from kvorum import AsyncClient, ClusterStatus, Grant, Lock
+from kvorum._archive.errors import ArchiveIOError, InvalidArchive
+from kvorum._cluster.members import _change
+from kvorum._cluster.problems import COMPACTION_WARNING
+from kvorum._cluster.status import cluster_status
+from kvorum._core.routing import CATALOG_GROUP
+from kvorum._kv import past_cuts
+from kvorum._kv.timeline import Timeline, key_or_prefix
+from kvorum._operations import FIRST_KEY, TO_THE_END, prefix_end
+from kvorum._recipes.queues.info import JobState
+from kvorum._transactions.spanning import apply_txn, delete_atomically
+from kvorum._undo.reach import undo_since
+from kvorum._undo.sources import revision_hint
+from kvorum_proto.command_pb2 import ChangeRole, Submission
+
+__all__ = [
+    "CATALOG_GROUP",
+    "COMPACTION_WARNING",
+    "FIRST_KEY",
+    "TO_THE_END",
+    "ArchiveIOError",
+    "InvalidArchive",
+    "JobState",
+    "apply_txn",
+    "before_prepared_deletes",
+    "delete_atomically",
+    "grant_atomically",
+    "has_expired",
+    "prefix_end",
+    "readable_point",
+    "revision_hint",
+    "status_at",
+    "undo_since",
+]
+
+
+async def readable_point(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
+    timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
+    return await timeline.readable_point(point)
+
+
+async def before_prepared_deletes(client: AsyncClient, prefix: bytes, point: datetime) -> datetime:
+    timeline = await Timeline.of(client._caller, *key_or_prefix(None, prefix), None, "history")
+    return await past_cuts.before_prepared_deletes(timeline, point)
+
+
+def has_expired(lock: Lock) -> bool:
+    """Return whether the acquired `lock` was lost because it could not be renewed in time."""
+    return not lock.held and lock._taken().kept_lease.is_overdue
+
+
+async def grant_atomically(
+    client: AsyncClient, role: str, grants: Iterable[Grant], capabilities: Iterable[str]
+) -> None:
+    """Like `client.grant`, for several ranges in one change."""
+    change = ChangeRole(name=role, capabilities_granted=capabilities)
+    for one in grants:
+        change.granted.add(key=one.key, range_end=one.range_end, read=one.read, write=one.write)
+    await _change(client._caller, Submission(change_role=change), None)
+
+
+async def status_at(client: AsyncClient, endpoints: Sequence[str], timeout: float) -> ClusterStatus:
+    """Return `client.cluster_status`, but start at `endpoints` instead of the client's own."""
+    return await cluster_status(client._caller.environment.dial, endpoints, timeout)
