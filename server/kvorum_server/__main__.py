@@ -14,7 +14,8 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Iterator, Sequence
+from contextlib import contextmanager
 
 from kvorum_proto.runtime.server_extra import installation_problem
 from kvorum_proto.text.shorten import shorten
@@ -69,10 +70,11 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     # gRPC's log lines only duplicate what the node logs itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     # These modules need the `server` extra, which `main` has checked by now.
-    from kvorum_server.node import limits
-    from kvorum_server.node.logs import configure, get_logger
-    from kvorum_server.node.node import Node
-    from kvorum_server.transport.open_files import FileBudget
+    with _lean_imports():
+        from kvorum_server.node import limits
+        from kvorum_server.node.logs import configure, get_logger
+        from kvorum_server.node.node import Node
+        from kvorum_server.transport.open_files import FileBudget
 
     configure(config)
     for warning in warnings:
@@ -94,6 +96,28 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
         return _report_error(error, 2)
     except StorageError as error:
         return _report_error(error, 1)
+
+
+@contextmanager
+def _lean_imports() -> Iterator[None]:
+    """Skip the work that the node's imports would do in vain, a quarter of its startup time."""
+    # Imports create almost no garbage.
+    gc.disable()
+    # structlog imports rich, if it can, for a style of tracebacks that the node does not use.
+    sys.modules["rich"] = None  # type: ignore[assignment]
+    # aiohttp parses the system's CA certificates for its client, which the node does not use.
+    trusted = os.environ.get("SSL_CERT_FILE")
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    try:
+        yield
+    finally:
+        if trusted is None:
+            del os.environ["SSL_CERT_FILE"]
+        else:
+            os.environ["SSL_CERT_FILE"] = trusted
+        del sys.modules["rich"]
+        gc.freeze()
+        gc.enable()
 
 
 def _report_error(error: Exception | str, code: int) -> int:

@@ -10,7 +10,6 @@ from google.protobuf import descriptor_pool
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
 from grpc_reflection.v1alpha import reflection_pb2
-from grpc_reflection.v1alpha.reflection import ReflectionServicer
 
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.status import Status
@@ -22,9 +21,13 @@ REQUEST_BYTES_MAX = 4096
 class ReflectionService:
     def __init__(self, services: Sequence[str]) -> None:
         _register_v1()
-        self._servicer: Any = ReflectionServicer([*services, *SERVICES])
+        self._services = [*services, *SERVICES]
 
     async def serve(self, context: ServicerContext) -> None:
+        # This imports grpcio, which most nodes never need.
+        from grpc_reflection.v1alpha.reflection import ReflectionServicer
+
+        servicer: Any = ReflectionServicer(self._services)
         while isinstance(message := await context.read(), bytes):
             if len(message) > REQUEST_BYTES_MAX:
                 reason = f"a reflection request has at most {REQUEST_BYTES_MAX} bytes"
@@ -36,7 +39,7 @@ class ReflectionService:
                     Status.INVALID_ARGUMENT,
                     "the request is not a valid ServerReflectionRequest message",
                 )
-            for response in self._servicer.ServerReflectionInfo(iter([request]), None):
+            for response in servicer.ServerReflectionInfo(iter([request]), None):
                 await context.write(response.SerializeToString())
 
 

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
-from kvorum_proto.net.lookup import look_up
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
 from kvorum_server.config_error import ConfigError
@@ -128,6 +127,8 @@ async def find_nodes(text: str) -> dict[str, str]:
     Each host is an IP address if `text` specifies a DNS server, and a host name otherwise.
     """
     service = discovery_name(text)
+    from kvorum_proto.net.lookup import look_up  # dnspython is slow to import
+
     answer = await look_up(service)
     if answer.error_text:
         raise DiscoveryIncomplete(f"{text} {answer.error_text}")

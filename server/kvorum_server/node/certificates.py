@@ -3,8 +3,6 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from cryptography import x509
-
 from kvorum_proto.net.certificate_names import format_serial
 from kvorum_proto.net.tls import Tls
 
@@ -52,6 +50,8 @@ class Certificates:
 
 def _parse(chain: bytes, ca: bytes) -> Validity:
     """Read the first certificate of the PEM data `chain`. Raise ValueError for invalid data."""
+    from cryptography import x509  # slow; a node with TLS first calls this at startup
+
     own, *links = x509.load_pem_x509_certificates(chain)
     by_subject = {certificate.subject: certificate for certificate in links}
     by_subject |= {

@@ -3,18 +3,40 @@
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias, runtime_checkable
 
-from kvorum_proto.net.certificate_names import names_in, node_host
+from kvorum_proto.net.certificate_names import Names, names_in, node_host
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
-from kvorum_proto.wire import grpc_stream, stream
-from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, Stream, StreamBroken, TlsNotSupported
+from kvorum_proto.wire import stream
+from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, TlsNotSupported
 from kvorum_server.config import Config
 from kvorum_server.config_error import ConfigError
 
-AnyStream: TypeAlias = Stream | grpc_stream.GrpcStream
+
+@runtime_checkable
+class AnyStream(Protocol):
+    """A stream that this node has opened: a ``Stream`` or a ``GrpcStream``."""
+
+    @property
+    def names(self) -> Names: ...
+
+    async def read(self) -> bytes | None: ...
+
+    async def write(self, frame: bytes) -> None: ...
+
+    async def leave(self, status: str = "", reason: str = "") -> None: ...
+
+    async def close(self) -> None: ...
+
+
+async def _dial_grpc(address: str, method: str, **options: Any) -> AnyStream:
+    from kvorum_proto.wire import grpc_stream  # most nodes never need grpcio
+
+    return await grpc_stream.dial(address, method, **options)
+
+
 Dial: TypeAlias = Callable[..., Awaitable[AnyStream]]
-DIALS: Mapping[str, Dial] = {"frames": stream.dial, "grpc": grpc_stream.dial}
+DIALS: Mapping[str, Dial] = {"frames": stream.dial, "grpc": _dial_grpc}
 """The function that opens a stream, for each value of the option ``peer_transport``."""
 
 

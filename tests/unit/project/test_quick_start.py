@@ -3,10 +3,11 @@
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-from tests.kit.cluster import UNREACHABLE
+from tests.kit.cluster import UNREACHABLE, free_ports
 
 SLOW = (
     *("aiohttp", "attr", "cryptography", "dns", "greenlet", "grpc"),
@@ -65,3 +66,33 @@ def test_library_is_complete_after_the_cli_has_deferred_it() -> None:
         "assert pickle.loads(pickle.dumps(Conflict)) is Conflict\n"
         "assert not hasattr(sys.modules['kvorum'], 'missing')"
     )
+
+
+NODE = """
+import os, signal, threading
+from kvorum_server.__main__ import serve
+from kvorum_server.options import load
+import kvorum
+
+def write_and_stop():
+    try:
+        with kvorum.Client({address!r}, timeout=60) as kv:
+            kv.put("k", "v")
+    finally:
+        os.kill(os.getpid(), signal.SIGTERM)
+
+trusted = os.environ.get("SSL_CERT_FILE")
+threading.Thread(target=write_and_stop).start()
+assert serve(load({options!r}, {{}}, print)) == 0
+assert os.environ.get("SSL_CERT_FILE") == trusted
+assert not sys.modules["aiohttp.connector"]._SSL_CONTEXT_VERIFIED.get_ca_certs()
+"""
+
+
+def test_node_without_tls_dns_or_grpc_peers_loads_none_of_them(tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    options = ["--name", "n1", "--data", str(tmp_path / "n1"), "--listen", address]
+    options += ["--initial-cluster", f"n1={address}"]
+    found = loaded(NODE.format(address=address, options=options))
+    assert "kvorum_server.node.node" in found
+    assert found.isdisjoint({"cryptography", "dns", "grpc", "pygments", "rich"})
