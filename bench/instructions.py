@@ -39,11 +39,18 @@ def workloads(kv: AsyncClient, channel: grpc.aio.Channel) -> dict[str, Workload]
         async with kv.lock("lock", ttl=600):
             pass
 
+    async def transfer() -> None:
+        async with kv.transaction() as transaction:
+            for key in ("source", "target"):
+                await transaction.get(key)
+                transaction.put(key, "0")
+
     etcd_put = channel.unary_unary("/etcdserverpb.KV/Put", PutRequest.SerializeToString)
     return {
         "put": lambda: kv.put("key", VALUE),
         "get": lambda: kv.get("key"),
         "lock": lock_cycle,
+        "transfer": transfer,
         "etcd-put": lambda: etcd_put(PutRequest(key=b"key", value=VALUE)),
     }
 
