@@ -761,7 +761,7 @@ def _works_at_any_level(call: Request) -> bool:
     """Return whether `call` is a request to the catalog or a plain read. An operator needs those to
     back up and upgrade an old cluster.
     """
-    is_plain_read = isinstance(call, QueryCall) and call.arm in ("get", "range")
+    is_plain_read = isinstance(call, QueryCall) and call.request in ("get", "range")
     return is_plain_read or call.route.group == CATALOG_GROUP
 
 

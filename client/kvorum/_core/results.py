@@ -91,6 +91,15 @@ def _get(result: wire.Result) -> Item | None:
     return item_of(message.item) if message.HasField("item") else None
 
 
+def _puts(result: wire.Result) -> list[PutResult]:
+    return [PutResult(result.txn.revision)] * len(result.txn.results)
+
+
+def _gets(result: wire.Result) -> list[Item | None]:
+    pages = [one.range.items for one in result.txn.results[:]]
+    return [item_of(page[0]) if page else None for page in pages]
+
+
 def _delete(result: wire.Result) -> DeleteResult:
     message = result.delete
     previous = item_of(message.previous) if message.HasField("previous") else None
@@ -224,6 +233,8 @@ def _opened(result: wire.Result) -> OpenedSession:
 
 PUT = Decoder("put", _put)
 GET = Decoder("get", _get)
+PUTS = Decoder("txn", _puts, waits_for_locks=False, request="put")
+GETS = Decoder("txn", _gets, waits_for_locks=False, request="get")
 DELETE = Decoder("delete", _delete)
 DELETE_RANGE: Decoder[wire.DeleteRangeResult] = Decoder(
     "delete_range", lambda result: result.delete_range

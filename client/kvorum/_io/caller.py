@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn, TypeAlias, TypeVar
+from typing import Any, NoReturn, TypeAlias, TypeVar, cast
 
 from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.dispatch import Dispatcher
@@ -322,6 +322,12 @@ class Caller:
 
     async def outcomes(self, calls: Sequence[Pending[T]]) -> list[T | BaseException]:
         """Wait for all requests in `calls`, and return the result or the error of each."""
+        if len(calls) == 1:  # `asyncio.wait` would add an iteration of the event loop
+            try:
+                result = await self.finish(calls[0])
+            except KvorumError as error:
+                return [error]
+            return [result]
         try:
             if calls:
                 await asyncio.wait([future for _, future in calls])
@@ -331,39 +337,25 @@ class Caller:
                     self.give_up(call)
         return [future.exception() or future.result() for _, future in calls]
 
-    async def finish_all(
-        self, calls: Sequence[Pending[T]], *, has_written: bool = False
-    ) -> list[T]:
+    async def finish_all(self, calls: Sequence[Pending[T]]) -> list[T]:
         """Wait for all `calls`, and return their results in order, or raise their `first_error`.
 
-        If a write succeeded, here or earlier (`has_written`), raise as `raise_partial` does.
+        If a write succeeded, raise as `raise_partial` does.
         """
-        if len(calls) == 1 and not has_written:
-            return [await self.finish(calls[0])]
         outcomes = await self.outcomes(calls)
-        errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
-        if not errors:
-            return [future.result() for _, future in calls]
-        error = first_error(errors)
-        call, _ = calls[0]
-        if isinstance(call, CommandCall) and (has_written or len(errors) < len(calls)):
-            raise_partial(call.request, error)
-        raise error
+        if calls and isinstance(call := calls[0][0], CommandCall):
+            return results_of(call.request, outcomes, has_written=False)
+        return results_of_queries(outcomes)
 
-    async def finish_each(
-        self, start: Callable[[K], Pending[T]], subjects: Sequence[K], *, has_written: bool = False
-    ) -> list[T]:
-        """Call `start` for each of `subjects`, in batches of `STEP_CALLS_MAX`, and return the
-        results in order. If a batch fails, raise as `finish_all` does, and start no further batch.
+    async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
+        """Start a query for each of `subjects`, in steps of `STEP_CALLS_MAX`, and return the
+        results in order. If a step fails, raise its first error, and start no further step.
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):
             step = subjects[first : first + STEP_CALLS_MAX]
-            self.check_step(len(step), has_written=has_written)
-            calls = [start(subject) for subject in step]
-            results += await self.finish_all(calls, has_written=has_written)
-            call, _ = calls[0]
-            has_written = isinstance(call, CommandCall)
+            self.dispatcher.pending.check_capacity(len(step))
+            results += await self.finish_all([start(subject) for subject in step])
         return results
 
     def check_step(self, calls: int, *, has_written: bool) -> None:
@@ -395,6 +387,27 @@ class Caller:
             table, timeout = await self.connect(decoder.arm, timeout)
         route = self.dispatcher.route(table.group_of(key))
         return await self.finish(self.start_command(route, batch, decoder, timeout))
+
+
+def results_of(request: str, outcomes: list[T | BaseException], *, has_written: bool) -> list[T]:
+    """Return the `outcomes` of writes if all are results, or raise their `first_error`.
+
+    If a write succeeded, here or earlier (`has_written`), raise as `raise_partial` does.
+    """
+    errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
+    if not errors:
+        return cast("list[T]", outcomes)
+    if has_written or len(errors) < len(outcomes):
+        raise_partial(request, first_error(errors))
+    raise first_error(errors)
+
+
+def results_of_queries(outcomes: list[T | BaseException]) -> list[T]:
+    """Return the `outcomes` of queries if all are results, or raise the first error."""
+    for outcome in outcomes:
+        if isinstance(outcome, BaseException):
+            raise outcome
+    return cast("list[T]", outcomes)
 
 
 def first_error(errors: Sequence[BaseException]) -> BaseException:

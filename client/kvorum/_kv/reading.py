@@ -14,10 +14,10 @@ from kvorum._core.results import (
     GET,
 )
 from kvorum._errors import InvalidRequest
-from kvorum._io.caller import Pending
 from kvorum._kv.base import ClientBase
 from kvorum._kv.cuts import Cut, present_cut, present_revisions
 from kvorum._kv.key_dict import KeyDict
+from kvorum._kv.packs import PackedGets
 from kvorum._kv.past_cuts import past_cut
 from kvorum._kv.scans import RangeScan
 from kvorum._kv.snapshot import Snapshot
@@ -126,21 +126,10 @@ class ReadMethods(ClientBase):
         reject_string(keys, "keys")
         names = list(dict.fromkeys(map(as_key, keys)))
         template = Query()
-        stale = max_staleness is not None
         if max_staleness is not None:
             allow_staleness(template, max_staleness)
         table, timeout = await self._caller.connect("get", timeout)
-
-        def start(name: bytes) -> Pending[Item | None]:
-            query = Query()
-            query.CopyFrom(template)
-            query.get.key = name
-            return self._caller.start_query(
-                self._caller.route(table, name, stale=stale), query, GET, timeout
-            )
-
-        items = await self._caller.finish_each(start, names)
-        return KeyDict(zip(names, items, strict=True))
+        return await PackedGets(self._caller, table, timeout, template).results(names)
 
     def scan(
         self,

@@ -1,5 +1,6 @@
 """Disk and memory use stay bounded under continuous writes."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -23,8 +24,8 @@ async def test_disk_space_stays_bounded_under_endless_overwrites(tmp_path: Path)
     async with running_cluster(tmp_path, options=small) as cluster:
         async with cluster.client() as kv:
             for number in range(ROUNDS):
-                suffix = b"%d" % number
-                await kv.put_many({b"key/%d" % key: VALUE + suffix for key in range(KEYS)})
+                value = VALUE + b"%d" % number
+                await asyncio.gather(*(kv.put(b"key/%d" % key, value) for key in range(KEYS)))
 
             async def small_enough() -> bool:
                 statuses = [await cluster.status(node) for node in cluster.nodes]

@@ -304,6 +304,24 @@ async def test_user_that_fills_all_limits_can_be_removed_and_its_leases_end(tmp_
             assert await root.count(prefix="team/") == 0
 
 
+async def test_forbidden_key_does_not_prevent_the_other_writes_of_put_many(tmp_path: Path) -> None:
+    async with (
+        guarded_cluster(tmp_path, 1) as cluster,
+        cluster.client() as root,
+        cluster.client_of("nothing") as user,
+    ):
+        await root.grant("nothing", prefix="data/", read=True, write=True)
+        keys = [f"data/{number:02}" for number in range(20)]
+        with pytest.raises(PermissionDenied, match="may write the key 'other'"):
+            await user.put_many(dict.fromkeys(["other", *keys], "1"))
+        items = [
+            (item.key.decode(), item.version) async for item in root.scan(start="data/", end="p")
+        ]
+        assert items == [(key, 1) for key in keys]
+        with pytest.raises(PermissionDenied, match="may read the key 'other'"):
+            await user.get_many([*keys, "other"])
+
+
 async def test_user_that_may_only_read_runs_transactions_without_a_session(tmp_path: Path) -> None:
     async with (
         guarded_cluster(tmp_path, 1, options=("--partitions", "4")) as cluster,

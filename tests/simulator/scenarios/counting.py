@@ -45,8 +45,9 @@ class Counting:
                 )
                 await kv.txn(then=moved)
             case _:
-                number = len(self._written)
-                keys = {f"written/{number + each}": process.name for each in range(3)}
+                # With up to 40 keys, some partitions get a pack and others get single puts.
+                first, count = len(self._written), self._generator.choice((3, 10, 40))
+                keys = {f"written/{first + each}": process.name for each in range(count)}
                 self._written |= dict.fromkeys(keys, "")
                 await kv.put_many(keys)
                 self._written |= keys
@@ -69,8 +70,10 @@ class Counting:
             tally.check(0 if item is None else int(item.value), key)
         accounts = [int(item.value) async for item in kv.scan(prefix=ACCOUNTS)]
         require(sum(accounts) == 0, f"the sum of the accounts changed: {accounts}")
+        items = await kv.get_many(self._written)
         for key, writer in self._written.items():
-            item = await kv.get(key)
+            item = items[key]
+            require(item is None or item.version == 1, f"{key} was written twice: {item}")
             is_present = item is not None and item.value == writer.encode()
             require(
                 is_present or not writer,

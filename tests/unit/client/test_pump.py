@@ -61,7 +61,7 @@ async def test_large_burst_sends_first_calls_early_and_batches_rest() -> None:
         await kv.put("first", "1")
         node.frames.clear()
         await asyncio.gather(*(kv.put(key, "v") for key in keys))
-        await kv.get_many(keys)
+        await asyncio.gather(*map(kv.get, keys))
         assert list(map(requests_in, node.frames)) == [HEAD_START_CALLS, 3 * HEAD_START_CALLS] * 2
 
 
@@ -73,7 +73,7 @@ async def test_concurrent_calls_share_one_frame() -> None:
         assert results == [PutResult(2)] * 100
         assert len(node.frames) == 1
         node.frames.clear()
-        assert len(await kv.put_many({f"k{number}": "v" for number in range(100)})) == 100
+        assert len(await kv.put_many({f"k{number}": "v" for number in range(7)})) == 7
         assert len(await kv.get_many(["a", "b"])) == 2
         assert len(node.frames) == 2
 

@@ -24,7 +24,7 @@ async def test_put_many_logs_every_key(tmp_path: Path) -> None:
     keys = [f"a/{number:05}" for number in range(12_000)]
     async with auditing(tmp_path) as served:
         await served.kv.put_many(dict.fromkeys(keys, "v"))
-    assert sorted(line["about"]["key"] for line in lines(tmp_path, "put")) == keys
+    assert sorted(key for line in lines(tmp_path, "txn") for key in line["about"]["keys"]) == keys
 
 
 async def test_txn_logs_every_audited_key_and_the_ends_of_ranges(tmp_path: Path) -> None:
