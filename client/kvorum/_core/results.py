@@ -6,7 +6,7 @@ Otherwise the node has violated the protocol, and the client closes the connecti
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from kvorum._operations import Get, Operation, Txn
 from kvorum._types import (
@@ -51,32 +51,47 @@ class OpenedSession:
     window: int
 
 
+# The constructor of a frozen dataclass calls `object.__setattr__` for each field, which doubles the
+# client's cost of a scan. `item_of` and `event_of` therefore fill a mutable object with the same
+# slots, and then change its class.
+
+
+class _MutableItem:
+    __slots__ = Item.__slots__
+
+
+class _MutableEvent:
+    __slots__ = Event.__slots__
+
+
 def item_of(message: wire.Item) -> Item:
-    return Item(
-        message.key,
-        message.value,
-        message.create_revision,
-        message.mod_revision,
-        message.version,
-        message.lease,
-    )
+    item: Any = _MutableItem()
+    item.key = message.key
+    item.value = message.value
+    item.create_revision = message.create_revision
+    item.mod_revision = message.mod_revision
+    item.version = message.version
+    item.lease = message.lease
+    item.__class__ = Item
+    return item  # type: ignore[no-any-return]
 
 
 def event_of(message: WatchEvent) -> Event:
     item = message.item
-    previous = item_of(message.previous) if message.HasField("previous") else None
-    if not item.version:  # the key was deleted
-        return Event("delete", item.key, b"", item.mod_revision, previous)
-    return Event(
-        "put",
-        item.key,
-        item.value,
-        item.mod_revision,
-        previous,
-        item.create_revision,
-        item.version,
-        item.lease,
-    )
+    event: Any = _MutableEvent()
+    event.key = item.key
+    event.revision = item.mod_revision
+    event.previous = item_of(message.previous) if message.HasField("previous") else None
+    event.version = item.version
+    if event.version:
+        event.kind, event.value = "put", item.value
+        event.create_revision, event.lease = item.create_revision, item.lease
+    else:
+        event.kind, event.value = "delete", b""
+        event.create_revision = event.lease = 0
+    event.time, event.user, event.expired = None, "", False
+    event.__class__ = Event
+    return event  # type: ignore[no-any-return]
 
 
 def _put(result: wire.Result) -> PutResult:
@@ -108,7 +123,7 @@ def _delete(result: wire.Result) -> DeleteResult:
 
 def _range(result: wire.Result) -> ScanResult:
     message = result.range
-    items = tuple(map(item_of, message.items))
+    items = tuple(map(item_of, message.items[:]))
     return ScanResult(message.revision, items, message.count, message.next_key)
 
 

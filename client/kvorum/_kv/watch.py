@@ -375,9 +375,13 @@ class Watch:
         return _scan.Paged(self._initial_events())
 
     async def _initial_events(self) -> AsyncIterator[Iterable[Event]]:
-        await self._begin()
-        async for page in self._items_before(self._start_revisions):
+        async for page in await self._initial_pages():
             yield [put_of(item) for item in page]
+
+    async def _initial_pages(self) -> AsyncIterator[Iterable[Item]]:
+        """Start the watch, and return the pages of its range as it was just before the start."""
+        await self._begin()
+        return self._items_before(self._start_revisions)
 
     def _items_before(self, start_revisions: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
         """Iterate over the pages of the watched range as it was just before `start_revisions`."""
@@ -462,9 +466,8 @@ class BlockingWatch(BlockingContext[Watch]):
         return self
 
     def __next__(self) -> Event:
-        take = partial(self._original._take, EVENTS_MAX)
         while (event := self._original._read()) is None:
-            if not self._thread.run(take):
+            if not self._thread.run(partial(self._original._take, EVENTS_MAX)):
                 raise StopIteration
         return event
 

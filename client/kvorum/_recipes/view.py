@@ -109,8 +109,8 @@ class View(Mapping[bytes, Item]):
         watch = self._make_watch()
         watch._staleness_ms_max = staleness_ms_max
         items: dict[bytes, Item] = {}
-        async for event in watch.present():
-            _apply(items, event)
+        async for page in await watch._initial_pages():
+            items |= {item.key: item for item in page}
         self._watch = watch
         self._items = items
         self._notify()
