@@ -42,10 +42,11 @@ from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
+from kvorum_cli.internals.features import put_each
 from kvorum_cli.settings import Command, settings
 from kvorum_cli.views.output import key_count, write_json, write_line
 
-BATCH_ENTRIES_MAX = 256
+BATCH_ENTRIES_MAX = 1024
 BATCH_BYTES_MAX = 4 << 20
 
 
@@ -142,41 +143,46 @@ class Spool:
         """The (size or TTL, line number, entry) of the longest key, the largest value, and the
         longest and shortest TTL. The shortest TTL is negated, so that all four are maxima.
         """
+        self._batch: dict[bytes, tuple[object, ...]] = {}
+        """The entries that are not in the file yet, by key."""
+        self._batch_bytes = 0
 
     def add(self, line: int, entry: FileEntry) -> None:
-        data = marshal.dumps(tuple(entry))
-        self._file.write(len(data).to_bytes(4) + data)
+        key, value, ttl, _ = entry
+        is_full = len(self._batch) == BATCH_ENTRIES_MAX or self._batch_bytes >= BATCH_BYTES_MAX
+        if is_full or key in self._batch:
+            self._store_batch()
+        self._batch[key] = tuple(entry)
+        size = _size(entry)
+        self._batch_bytes += size
+        self.size_bytes += size
         if not self.count:
-            self.prefix = common_prefix(entry.key, entry.key)  # cuts the key at a zero byte
-        elif not entry.key.startswith(self.prefix):
-            self.prefix = common_prefix(self.prefix, entry.key)
+            self.prefix = common_prefix(key, key)  # cuts the key at a zero byte
+        elif not key.startswith(self.prefix):
+            self.prefix = common_prefix(self.prefix, key)
         self.count += 1
-        self.size_bytes += _size(entry)
-        measures: dict[str, float] = {"key": len(entry.key), "value": len(entry.value)}
-        if entry.ttl is not None:
-            measures |= {"long ttl": entry.ttl, "short ttl": -entry.ttl}
-        for name, measure in measures.items():
+        measures: list[tuple[str, float]] = [("key", len(key)), ("value", len(value))]
+        if ttl is not None:
+            measures += [("long ttl", ttl), ("short ttl", -ttl)]
+        for name, measure in measures:
             if name not in self.extremes or measure > self.extremes[name][0]:
                 self.extremes[name] = measure, line, entry
+
+    def _store_batch(self) -> None:
+        data = marshal.dumps(list(self._batch.values()))
+        self._file.write(len(data).to_bytes(4) + data)
+        self._batch = {}
+        self._batch_bytes = 0
 
     def batches(self) -> Iterator[list[FileEntry]]:
         """Yield the entries in their original order, in batches in which no key occurs twice.
 
         The puts of a batch run concurrently, so two puts of one key could be reordered.
         """
+        self._store_batch()
         self._file.seek(0)
-        batch: dict[bytes, FileEntry] = {}
-        size_bytes = 0
         while length := int.from_bytes(self._file.read(4)):
-            entry = FileEntry(*marshal.loads(self._file.read(length)))
-            is_full = len(batch) == BATCH_ENTRIES_MAX or size_bytes >= BATCH_BYTES_MAX
-            if is_full or entry.key in batch:
-                yield list(batch.values())
-                batch = {}
-                size_bytes = 0
-            batch[entry.key] = entry
-            size_bytes += _size(entry)
-        yield list(batch.values())
+            yield list(map(FileEntry._make, marshal.loads(self._file.read(length))))
 
 
 def _size(entry: FileEntry) -> int:
@@ -189,7 +195,8 @@ def _read(reader: EntryReader, spool: Spool, old: bytes, new: bytes, show: Show)
         if old and entry.key == old and not new and not entry.value:
             # Consul stores a folder as a key such as "shop/", which stripping would leave empty.
             continue
-        spool.add(line, entry._replace(key=renamed(line, entry.key, old, new)))
+        key = renamed(line, entry.key, old, new)
+        spool.add(line, entry if key == entry.key else entry._replace(key=key))
         if spool.count % BATCH_ENTRIES_MAX == 0:
             show(key_count(spool.count), spool.size_bytes, None)
 
@@ -286,22 +293,40 @@ class Writer:
             for label, ttl in ttls.items()
             if label not in self._leases
         )
-        await _finish_all(self._put(client, entry) for entry in batch)
+        leased = [entry for entry in batch if entry.lease]
+        others = [entry for entry in batch if not entry.lease]
+        await _finish_all(
+            [self._put_all(client, others), *(self._put_leased(client, entry) for entry in leased)]
+        )
 
     async def _grant(self, client: AsyncClient, label: str, ttl: float) -> None:
         self._leases[label] = await client.grant_lease(ttl)
 
-    async def _put(self, client: AsyncClient, entry: FileEntry) -> None:
-        lease = self._leases.get(entry.lease)
-        ttl = None if lease else entry.ttl
+    async def _put_all(self, client: AsyncClient, entries: list[FileEntry]) -> None:
+        values = {entry.key: entry.value for entry in entries}
+        ttls = {entry.key: entry.ttl for entry in entries if entry.ttl}
+        errors = await put_each(client, values, ttls, self._holding)
+        self.written += len(values) - len(errors)
+        for key, error in errors.items():
+            raise _naming_key(key, error)
+
+    async def _put_leased(self, client: AsyncClient, entry: FileEntry) -> None:
+        lease = self._leases[entry.lease]
         try:
-            await client.put(entry.key, entry.value, lease=lease, ttl=ttl, holding=self._holding)
+            await client.put(entry.key, entry.value, lease=lease, holding=self._holding)
         except LeaseNotFound:
             self.expired += 1
-        except (InvalidRequest, PermissionDenied) as error:
-            raise type(error)(f"cannot import key {quoted_key(entry.key)}: {error}") from None
+        except KvorumError as error:
+            raise _naming_key(entry.key, error) from None
         else:
             self.written += 1
+
+
+def _naming_key(key: bytes, error: BaseException) -> BaseException:
+    """Return `error`, with `key` in its message if the key may be its cause."""
+    if isinstance(error, (InvalidRequest, PermissionDenied)):
+        return type(error)(f"cannot import key {quoted_key(key)}: {error}")
+    return error
 
 
 async def _finish_all(calls: Iterable[Awaitable[None]]) -> None:

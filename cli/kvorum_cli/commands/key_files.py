@@ -188,9 +188,9 @@ class EntryReader:
             if stream.starts_with(_ENTRY_START):
                 fields = stream.value()
                 if stream.line == line:  # in a multi-line entry, the whitespace is indentation
-                    self._marks.update(
-                        mark for end, mark in _MARK_BY_ENDING.items() if stream.ended_with(end)
-                    )
+                    for ending, mark in _MARK_BY_ENDING.items():
+                        if stream.ended_with(ending):
+                            self._marks[mark] += 1
                 yield self._top_level_entry(line, fields)
             elif first == "[":
                 yield from self._top_level_array()

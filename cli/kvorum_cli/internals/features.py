@@ -1,15 +1,17 @@
 """The private parts of the SDK that need the whole library."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
-from kvorum import AsyncClient, ClusterStatus, Grant, Lock
+from kvorum import AsyncClient, ClusterStatus, Fence, Grant, Lock
 from kvorum._archive.errors import ArchiveIOError, InvalidArchive
 from kvorum._cluster.members import _change
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._kv import past_cuts
+from kvorum._kv.fencing import fencing_of
+from kvorum._kv.packs import PackedPuts
 from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, TO_THE_END, prefix_end
 from kvorum._recipes.queues.info import JobState
@@ -32,6 +34,7 @@ __all__ = [
     "grant_atomically",
     "has_expired",
     "prefix_end",
+    "put_each",
     "readable_point",
     "revision_hint",
     "status_at",
@@ -67,3 +70,17 @@ async def grant_atomically(
 async def status_at(client: AsyncClient, endpoints: Sequence[str], timeout: float) -> ClusterStatus:
     """Return `client.cluster_status`, but start at `endpoints` instead of the client's own."""
     return await cluster_status(client._caller.environment.dial, endpoints, timeout)
+
+
+async def put_each(
+    client: AsyncClient,
+    values: Mapping[bytes, bytes],
+    ttls: Mapping[bytes, float],
+    holding: list[Fence] | None,
+) -> dict[bytes, BaseException]:
+    """Like one step of `client.put_many`, but accept `ttls`, and return the errors by key."""
+    fencing = fencing_of(holding)
+    table, timeout = await client._caller.connect("put", None)
+    puts = PackedPuts(client._caller, table, timeout, fencing, values, ttls)
+    outcomes = zip(values, await puts.step(list(values)), strict=True)
+    return {key: outcome for key, outcome in outcomes if isinstance(outcome, BaseException)}
