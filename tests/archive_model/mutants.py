@@ -151,7 +151,7 @@ MUTANTS = (
     Mutant(drop_acknowledged_transaction, 6, "lacks an acknowledged transaction"),
     Mutant(drop_dependency, 1, "splits a transaction"),
     Mutant(omit_last_round, 1, "splits a transaction"),
-    Mutant(ignore_prepared_transactions, 2, "splits a transaction"),
+    Mutant(ignore_prepared_transactions, 4, "splits a transaction"),
     Mutant(take_previous_end_for_floor, 0, "has a later transaction"),
     Mutant(delete_needed_base, 7, "is rejected needlessly", Scenario),
     Mutant(lose_raised_limits, 5, "has wrong settings", Scenario),
