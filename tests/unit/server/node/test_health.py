@@ -69,6 +69,7 @@ def restart(cluster: Trio, machine: Machine) -> Health:
 def test_restarted_node_is_ready_only_after_catching_up() -> None:
     cluster = trio()
     machine = cluster.machines[2]
+    cluster.tick(CONFIG.election_ticks_max)  # until the catalog has its first entries
     cluster.machines[0].propose(put(b"received"))
     cluster.tick(2)
     withhold_entries(cluster, machine)
