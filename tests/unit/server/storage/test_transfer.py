@@ -40,6 +40,8 @@ CONFIG = Config(
     snapshot_window=WINDOW,
     snapshot_timeout_ticks=30,
 )
+FIRST_CHUNK_TICKS = CONFIG.heartbeat_ticks + 1
+"""A heartbeat finds the follower that is behind, and the next tick sends the first chunks."""
 META = SnapshotMeta(9, 2, 100, Configuration.initial((11, 22, 33)))
 
 
@@ -78,7 +80,7 @@ def one_crashed_half_way() -> tuple[Trio, Machine, int]:
     cluster.message_filter = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotResponse)
     ]
-    cluster.tick(CONFIG.heartbeat_ticks)
+    cluster.tick(FIRST_CHUNK_TICKS)
     behind.engine.flush()
     (space,) = set(behind.engine.spaces()) - spaces_in_use(behind)
     behind.crash()
@@ -189,7 +191,7 @@ def test_interrupted_transfer_drops_its_rows_and_restarts() -> None:
     cluster.message_filter = lambda sent: [
         one for one in sent if not is_of_transfer(one) or isinstance(one[2].message, SnapshotChunk)
     ]
-    cluster.tick(CONFIG.heartbeat_ticks)
+    cluster.tick(FIRST_CHUNK_TICKS)
     receiver = behind.replica.transfers.receiver
     assert receiver is not None
     assert receiver.space in behind.engine.spaces()
@@ -211,7 +213,7 @@ def test_corrupt_chunk_and_tick_in_one_turn_leave_no_rows() -> None:
         return [one for one in sent if not is_of_transfer(one)]
 
     cluster.message_filter = catch
-    cluster.tick(CONFIG.heartbeat_ticks)
+    cluster.tick(FIRST_CHUNK_TICKS)
     first, second = (envelope for envelope in wire[:2])
     assert isinstance(second.message, SnapshotChunk)
     broken = dataclasses.replace(second, message=_damage(second.message))
@@ -331,7 +333,7 @@ def test_log_is_kept_for_snapshot_in_flight() -> None:
     cluster.message_filter = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotResponse)
     ]
-    cluster.tick(CONFIG.heartbeat_ticks)
+    cluster.tick(FIRST_CHUNK_TICKS)
     assert leader.replica.transfers.is_sending
     applied = leader.replica.applied[0]
     for number in range(25):
