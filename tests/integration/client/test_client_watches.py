@@ -165,7 +165,7 @@ async def test_compaction_fails_old_watches_but_not_idle_ones(tmp_path: Path) ->
         kv.view(prefix="x") as view,
     ):
         begin = idle.places
-        await kv.put_many({f"x{number}": "v" for number in range(100)})
+        await asyncio.gather(*(kv.put(f"x{number}", "v") for number in range(100)))
         await view.wait_for()
         assert len(view) == 100
         await idle.request_progress()

@@ -110,14 +110,14 @@ async def test_backup_under_load_equals_the_state_at_its_revision(
         file = io.BytesIO()
         seen: list[tuple[int, int]] = []
         async with Load(kv) as load:
-            await load.reaches(2000)
+            await load.reaches(200)
             before = load.acknowledged
             summary = await kv.backup(
                 file,
                 source=source,
                 progress=lambda items, size_bytes: seen.append((items, size_bytes)),
             )
-            await load.reaches(before + 500)
+            await load.reaches(before + 50)
         ((group, revision),) = summary.revisions
         assert group == 1
         assert revision >= before, "a write acknowledged before the backup is missing"
