@@ -111,7 +111,7 @@ def _puts(result: wire.Result) -> list[PutResult]:
 
 
 def _gets(result: wire.Result) -> list[Item | None]:
-    pages = [one.range.items for one in result.txn.results[:]]
+    pages = (one.range.items for one in result.txn.results)
     return [item_of(page[0]) if page else None for page in pages]
 
 
@@ -123,7 +123,7 @@ def _delete(result: wire.Result) -> DeleteResult:
 
 def _range(result: wire.Result) -> ScanResult:
     message = result.range
-    items = tuple(map(item_of, message.items[:]))
+    items = tuple(map(item_of, message.items))
     return ScanResult(message.revision, items, message.count, message.next_key)
 
 

@@ -29,8 +29,6 @@ T = TypeVar("T")
 Outcomes: TypeAlias = list[T | BaseException]
 """The result or the error of each key."""
 
-PACK_KEYS_MIN = 8
-"""Fewer keys are sent singly, because a pack would save little."""
 PACK_KEYS_MAX = 128
 """The default of the server option `transaction_operations_max`."""
 PACK_BYTES_MAX = 256 << 10
@@ -43,6 +41,9 @@ _REJECTIONS = (InvalidRequest, Locked, PermissionDenied)
 
 class _PackedCall(ABC, Generic[T]):
     """One operation for many keys. `timeout` applies to each step."""
+
+    _PACK_KEYS_MIN: int
+    """Fewer keys are sent singly, because the fixed cost of a pack would exceed its savings."""
 
     def __init__(self, caller: Caller, table: RoutingTable, timeout: Duration | None) -> None:
         self._caller = caller
@@ -64,7 +65,7 @@ class _PackedCall(ABC, Generic[T]):
         packs: list[list[bytes]] = []
         singles: list[bytes] = []
         for pack in self._divide(keys):
-            if len(pack) >= PACK_KEYS_MIN:
+            if len(pack) >= self._PACK_KEYS_MIN:
                 packs.append(pack)
             else:
                 singles += pack
@@ -114,6 +115,8 @@ class _PackedCall(ABC, Generic[T]):
 
 class PackedPuts(_PackedCall[PutResult]):
     """Stores `values`. The keys in `ttls` expire."""
+
+    _PACK_KEYS_MIN = 16
 
     def __init__(
         self,
@@ -187,6 +190,8 @@ class PackedPuts(_PackedCall[PutResult]):
 
 class PackedGets(_PackedCall[Item | None]):
     """Reads keys with the consistency of the query `template`."""
+
+    _PACK_KEYS_MIN = 64
 
     def __init__(
         self, caller: Caller, table: RoutingTable, timeout: Duration | None, template: Query

@@ -311,7 +311,7 @@ async def test_forbidden_key_does_not_prevent_the_other_writes_of_put_many(tmp_p
         cluster.client_of("nothing") as user,
     ):
         await root.grant("nothing", prefix="data/", read=True, write=True)
-        keys = [f"data/{number:02}" for number in range(20)]
+        keys = [f"data/{number:02}" for number in range(100)]
         with pytest.raises(PermissionDenied, match="may write the key 'other'"):
             await user.put_many(dict.fromkeys(["other", *keys], "1"))
         items = [

@@ -33,6 +33,7 @@ async def test_cluster_below_the_oldest_level_serves_only_what_an_upgrade_needs(
             with pytest.raises(Unavailable, match=remedy):
                 await kv.history(prefix="k")
             assert await kv.get("key") is None
+            assert set((await kv.get_many(map(str, range(100)))).values()) == {None}
             assert len((await kv.cluster_status()).nodes) == 1
             assert (await kv.backup(io.BytesIO())).items == 1
 

@@ -116,6 +116,24 @@ async def test_old_follower_and_client_accept_writes_at_the_current_limits(
         cluster.end()
 
 
+async def test_old_node_serves_put_many_and_get_many(old: Path, tmp_path: Path) -> None:
+    values = {b"%03d" % number: b"%d" % number for number in range(200)}
+    cluster = Cluster(tmp_path, 1)
+    cluster.nodes[0].modules = old
+    try:
+        cluster.start()
+        await cluster.ready()
+        async with cluster.client() as kv:
+            results = await kv.put_many(values)
+            assert len({result.revision for result in results.values()}) == 2
+            for staleness in (None, 0, 60):
+                found = await kv.get_many([*values, b"absent"], max_staleness=staleness)
+                assert found.pop(b"absent") is None
+                assert {key: item and item.value for key, item in found.items()} == values
+    finally:
+        cluster.end()
+
+
 async def test_old_and_new_nodes_form_a_cluster_over_grpc(old: Path, tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, options=["--peer-transport", "grpc"])
     cluster.transport = "grpc"

@@ -45,8 +45,8 @@ class Counting:
                 )
                 await kv.txn(then=moved)
             case _:
-                # With up to 40 keys, some partitions get a pack and others get single puts.
-                first, count = len(self._written), self._generator.choice((3, 10, 40))
+                # With up to 70 keys, some partitions get a pack and others get single puts.
+                first, count = len(self._written), self._generator.choice((3, 20, 70))
                 keys = {f"written/{first + each}": process.name for each in range(count)}
                 self._written |= dict.fromkeys(keys, "")
                 await kv.put_many(keys)

@@ -48,7 +48,7 @@ def test_results_match_the_stored_items_in_the_order_of_the_keys(partitions, nam
 
 @pytest.mark.parametrize(
     ("count", "value_bytes", "keys_by_revision"),
-    [(7, 1, [1] * 7), (8, 1, [8]), (258, 1, [128, 128, 1, 1]), (30, 16_000, [16, 14])],
+    [(15, 1, [1] * 15), (16, 1, [16]), (258, 1, [128, 128, 1, 1]), (50, 8000, [32, 18])],
 )
 def test_pack_is_limited_in_keys_and_bytes(count, value_bytes, keys_by_revision):
     async def program(kv):
@@ -128,14 +128,15 @@ async def lock_key(kv, key):
 def test_locked_key_fails_alone_at_the_deadline(timeout, fence):
     async def program(kv):
         tag = await key_for(kv, fence != "far")
-        locked, *free = [f"{{{tag}}}{number}".encode() for number in range(20)]
+        locked, *free = [f"{{{tag}}}{number}".encode() for number in range(100)]
         abort = await lock_key(kv, locked)
         clock = asyncio.get_running_loop().time
         async with AsyncExitStack() as stack:
             if fence:
                 await stack.enter_async_context(kv.lock("{l}"))
             started_at = clock()
-            with pytest.raises(Locked):
+            # The last attempt with a far fence may end because that fence's own lock has expired.
+            with pytest.raises((Locked, UnknownOutcome) if fence == "far" else Locked):
                 await kv.put_many(dict.fromkeys([locked, *free], "v"), timeout=timeout)
             assert timeout * 0.8 <= clock() - started_at <= timeout + 0.2
         with pytest.raises(Locked):

@@ -73,7 +73,7 @@ async def test_concurrent_calls_share_one_frame() -> None:
         assert results == [PutResult(2)] * 100
         assert len(node.frames) == 1
         node.frames.clear()
-        assert len(await kv.put_many({f"k{number}": "v" for number in range(7)})) == 7
+        assert len(await kv.put_many({f"k{number}": "v" for number in range(15)})) == 15
         assert len(await kv.get_many(["a", "b"])) == 2
         assert len(node.frames) == 2
 
