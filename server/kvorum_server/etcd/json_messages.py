@@ -162,27 +162,75 @@ def _checked_base64(value: object, field: str) -> str:
     return text
 
 
+class _Field:
+    """The JSON form of a protobuf field."""
+
+    def __init__(self, descriptor: Any) -> None:
+        self.label = f'"{descriptor.name}":'
+        self.is_64_bit: bool = descriptor.cpp_type in (
+            FieldDescriptor.CPPTYPE_INT64,
+            FieldDescriptor.CPPTYPE_UINT64,
+        )
+        enum = descriptor.enum_type
+        self.enum_names: dict[int, str] = (
+            {} if enum is None else {value.number: value.name for value in enum.values}
+        )
+
+    def encode(self, value: Any) -> str:
+        if isinstance(value, bytes):
+            return f'"{binascii.b2a_base64(value, newline=False).decode()}"'
+        if isinstance(value, bool):
+            return "true" if value else "false"
+        if isinstance(value, int):
+            if self.is_64_bit:
+                return f'"{value}"'
+            name = self.enum_names.get(value)
+            return str(value) if name is None else f'"{name}"'
+        if isinstance(value, str):
+            return json.dumps(value)
+        if isinstance(value, Message):
+            return _encode_whole(value)
+        return f"[{','.join([self.encode(element) for element in value])}]"
+
+
+_FIELDS: Final[dict[object, _Field]] = {}
+"""The fields that were encoded so far, by descriptor."""
+
+
+def _field_of(descriptor: object) -> _Field:
+    field = _FIELDS.get(descriptor)
+    if field is None:
+        field = _FIELDS[descriptor] = _Field(descriptor)
+    return field
+
+
 def encode_response(message: Message) -> Iterator[str]:
-    """Yield the JSON form of `message` in parts, each of which is quick to compute."""
+    """Yield the JSON form of `message` in parts, each of which is quick to compute.
+
+    The result equals that of ``json_format``, which is several times slower. Maps and
+    floating-point numbers are not supported, because etcd's messages have none.
+    """
     if message.ByteSize() <= WHOLE_MESSAGE_BYTES_MAX:
         yield _encode_whole(message)
         return
-    for number, (field, value) in enumerate(message.ListFields()):
-        yield "," if number else "{"
-        if field.message_type is None:
-            # Encode a message that has only this field, and remove its braces.
-            yield _encode_whole(type(message)(**{field.name: value}))[1:-1]
+    for number, (descriptor, value) in enumerate(message.ListFields()):
+        field = _field_of(descriptor)
+        yield ("," if number else "{") + field.label
+        if descriptor.message_type is None:
+            yield field.encode(value)
         elif isinstance(value, Message):
-            yield f'"{field.name}":'
             yield from encode_response(value)
         else:
             for index, element in enumerate(value):
-                yield "," if index else f'"{field.name}":['
+                yield "," if index else "["
                 yield from encode_response(element)
             yield "]"
     yield "}"
 
 
 def _encode_whole(message: Message) -> str:
-    document = json_format.MessageToDict(message, preserving_proto_field_name=True)
-    return json.dumps(document, separators=(",", ":"))
+    members = []
+    for descriptor, value in message.ListFields():
+        field = _field_of(descriptor)
+        members.append(field.label + field.encode(value))
+    return f"{{{','.join(members)}}}"

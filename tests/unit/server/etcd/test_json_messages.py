@@ -2,9 +2,12 @@
 
 import contextlib
 import json
+import random
+from collections.abc import MutableSequence
 
 import pytest
-from google.protobuf import json_format
+from google.protobuf import json_format, message_factory
+from google.protobuf.descriptor import FieldDescriptor
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -109,6 +112,56 @@ def test_request_accepts_both_forms_of_names_numbers_and_enums():
     assert parse_request(pb.RangeRequest, text) == pb.RangeRequest(
         key=b"a", range_end=b"\xff", limit=3, revision=4, sort_order=2, sort_target=2
     )
+
+
+def message_types(descriptors):
+    for descriptor in descriptors:
+        yield descriptor
+        yield from message_types(descriptor.nested_types)
+
+
+def random_scalar(field, chance):
+    if field.enum_type is not None:
+        return chance.choice([*field.enum_type.values_by_number, 99])
+    return chance.choice(
+        {
+            FieldDescriptor.TYPE_BOOL: [False, True],
+            FieldDescriptor.TYPE_INT32: [0, -1, 2**31 - 1],
+            FieldDescriptor.TYPE_UINT32: [0, 1, 2**32 - 1],
+            FieldDescriptor.TYPE_INT64: [0, 1, -(2**63), 2**63 - 1],
+            FieldDescriptor.TYPE_UINT64: [0, 1, 2**64 - 1],
+            FieldDescriptor.TYPE_STRING: ["", "a", '"\\\n\0', "é\u2028\U0001f600"],
+            FieldDescriptor.TYPE_BYTES: [chance.randbytes(size) for size in (0, 1, 2, 3, 9000)],
+        }[field.type]
+    )
+
+
+def fill_randomly(message, chance, depth):
+    message.SetInParent()
+    for field in message.DESCRIPTOR.fields:
+        if chance.random() < 0.3 or not depth:
+            continue
+        value = getattr(message, field.name)
+        if isinstance(value, MutableSequence):
+            for _ in range(chance.randint(0, 3)):
+                if field.message_type is None:
+                    value.append(random_scalar(field, chance))
+                else:
+                    fill_randomly(value.add(), chance, depth - 1)
+        elif field.message_type is None:
+            setattr(message, field.name, random_scalar(field, chance))
+        else:
+            fill_randomly(value, chance, depth - 1)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_json_of_every_message_type_equals_that_of_protobuf(seed):
+    chance = random.Random(seed)
+    for descriptor in message_types(pb.DESCRIPTOR.message_types_by_name.values()):
+        message = message_factory.GetMessageClass(descriptor)()
+        fill_randomly(message, chance, depth=5)
+        document = json_format.MessageToDict(message, preserving_proto_field_name=True)
+        assert "".join(encode_response(message)) == json.dumps(document, separators=(",", ":"))
 
 
 def test_large_response_is_encoded_in_small_parts():
