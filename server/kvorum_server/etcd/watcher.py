@@ -14,7 +14,13 @@ from kvorum_proto.kv_pb2 import WatchEvent
 from kvorum_server.config import Config
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
-from kvorum_server.gateway.subscription import EventBatch, EventEncoder, Subscriber, Subscription
+from kvorum_server.gateway.subscription import (
+    EventBatch,
+    EventEncoder,
+    Subscriber,
+    Subscription,
+    revision_of,
+)
 from kvorum_server.kv.watches.watch import JOINED_BYTES_MAX
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES
 from kvorum_server.transport.status import Status
@@ -143,7 +149,7 @@ class Watcher:
         self._is_attached = self._is_admitted = False
         self.subscription.detach()
         if self._batches:
-            self._position.rewind(_revision_of(self._batches[0].events[0]))
+            self._position.rewind(revision_of(self._batches[0].events[0]))
         self._batches = []
         self._size = 0
         self._buffers.resize(self, 0)
@@ -153,7 +159,7 @@ class Watcher:
         ``store_revision + 1``.
         """
         if self._batches:
-            return _revision_of(self._batches[0].events[0]) - 1
+            return revision_of(self._batches[0].events[0]) - 1
         revision = self._position.revision
         if revision == self.start_revision and revision > store_revision + 1:
             return 0
@@ -182,7 +188,7 @@ class Watcher:
 
     def deliver(self, batch: EventBatch) -> None:
         """Buffer `batch`, and send the revisions before its first event, which are now complete."""
-        first_revision = _revision_of(batch.events[0])
+        first_revision = revision_of(batch.events[0])
         self._batches.append(batch)
         self._size += len(batch.encoded)
         if len(self._batches) > 1:  # only an earlier batch can have earlier revisions
@@ -204,7 +210,7 @@ class Watcher:
         self._notify_if_due()
         self._responder.reported(self)
         is_catching_up = was_admitted and self._position.revision <= self._keyspace.revision
-        if is_catching_up and not self._batches and not self._responder.can_send(0):
+        if is_catching_up and not self._responder.can_send(0):
             # The send buffer is full. Pause now, or the node would read more events from the
             # history only to discard them.
             self._pause(JOINED_BYTES_MAX)
@@ -245,7 +251,7 @@ class Watcher:
         batches = self._batches
         for index, batch in enumerate(batches):
             if batch.last_revision >= revision:
-                count = bisect_left(batch.events, revision, key=_revision_of)
+                count = bisect_left(batch.events, revision, key=revision_of)
                 if not count:
                     return batches[:index], batches[index:]
                 head, tail = self._encoder.split(batch, count)
@@ -283,10 +289,6 @@ class Watcher:
         self._quiet_ticks = 0
         self._is_progress_due = False
         self._responder.send(self.id, revision, fields)
-
-
-def _revision_of(event: WatchEvent) -> int:
-    return event.item.mod_revision
 
 
 def _fragments(batches: list[EventBatch], size_max: int) -> Iterator[bytes]:

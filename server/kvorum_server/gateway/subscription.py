@@ -9,6 +9,7 @@ calls ``attach`` and receives the missed events from the partition's stored hist
 """
 
 import asyncio
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol, cast
 
@@ -41,14 +42,18 @@ def has_leader_contact(manager: ReplicaManager, group: int) -> bool:
     return replica.consensus.has_leader_contact and not replica.consensus.rebuilding
 
 
+def revision_of(event: WatchEvent) -> int:
+    return event.item.mod_revision
+
+
 class EventBatch:
     """Consecutive events of one partition, and their encoding for clients."""
 
     def __init__(self, events: list[WatchEvent], encoded: bytes) -> None:
         self.events = events
         self.encoded = encoded
-        self.last_revision = events[-1].item.mod_revision
-        self.last_count = sum(event.item.mod_revision == self.last_revision for event in events)
+        self.last_revision = revision_of(events[-1])
+        self.last_count = len(events) - bisect_left(events, self.last_revision, key=revision_of)
         """The number of events at ``last_revision``."""
         self.parts: dict[int, tuple[EventBatch, EventBatch]] = {}
         """The cached results of ``EventEncoder.split``, by count."""
@@ -59,6 +64,8 @@ class EventBatch:
 class EventEncoder:
     """Encodes events with `encode`. Subscribers that receive the same events in one event loop
     iteration share the result.
+
+    The encoding of several events must be the concatenation of their single encodings.
     """
 
     def __init__(self, encode: Callable[[list[WatchEvent]], bytes]) -> None:
@@ -74,7 +81,14 @@ class EventEncoder:
         """
         parts = batch.parts.get(count)
         if parts is None:
-            parts = self.batch_of(batch.events[:count]), self.batch_of(batch.events[count:])
+            head, tail = batch.events[:count], batch.events[count:]
+            encoded = batch.encoded
+            # Only the shorter part is encoded again, to find the boundary.
+            if len(head) < len(tail):
+                boundary = len(self._encode(head))
+            else:
+                boundary = len(encoded) - len(self._encode(tail))
+            parts = EventBatch(head, encoded[:boundary]), EventBatch(tail, encoded[boundary:])
             batch.parts[count] = parts
         return parts
 
@@ -356,7 +370,15 @@ class Subscription:
     def _receive(self, watched: Watched) -> None:
         """Handle the watch events, errors and progress notifications from this node's replicas."""
         for number, events in watched.events:
-            if not self._deliver(self.positions[number - 1], self._encoder.shared_batch_of(events)):
+            # Check the capacity early, so that a catch-up does not encode events to discard them.
+            if not self._admit(len(events)):
+                return
+            position = self.positions[number - 1]
+            if position.to_skip:
+                self._deliver_unseen(position, WatchEvents.FromString(events).events[:])
+            else:
+                self._deliver(position, self._encoder.shared_batch_of(events))
+            if self._stream is None:  # detached
                 return
         for number, error in watched.ended:
             # BUSY reports a limit of this node. The other retryable errors mean that the local
@@ -375,29 +397,32 @@ class Subscription:
             if self._on_progress is not None:
                 self._on_progress()
 
-    def _deliver(self, position: Position, batch: EventBatch) -> bool:
-        """Pass `batch` to the subscriber, without the events that it already has. Return whether
-        the subscription is still attached.
-        """
-        if position.to_skip:
-            # `to_skip` can come from a REST client's event ID and be too high. Events of later
-            # revisions are therefore never skipped.
-            repeated = batch.events[: position.to_skip]
-            count = sum(event.item.mod_revision <= position.revision for event in repeated)
-            events = batch.events[count:]
-            position.to_skip = 0 if events else position.to_skip - count
-            if not events:
-                return True
-            batch = self._encoder.batch_of(events)
-        if not self._subscriber.can_accept(len(batch.encoded)):
-            self.detach()
-            return False
+    def _admit(self, size: int) -> bool:
+        """Return whether the subscriber can accept `size` bytes, and detach it if not."""
+        if self._subscriber.can_accept(size):
+            return True
+        self.detach()
+        return False
+
+    def _deliver_unseen(self, position: Position, events: list[WatchEvent]) -> None:
+        """Deliver `events`, except those that the subscriber already has."""
+        # `to_skip` can come from a REST client's event ID and be too high. Events of later
+        # revisions are therefore never skipped.
+        count = min(position.to_skip, bisect_right(events, position.revision, key=revision_of))
+        if count == len(events):
+            position.to_skip -= count
+        else:
+            position.to_skip = 0
+            self._deliver(position, self._encoder.batch_of(events[count:]))
+
+    def _deliver(self, position: Position, batch: EventBatch) -> None:
+        if not self._admit(len(batch.encoded)):
+            return
         if batch.last_revision == position.revision:
             position.seen += batch.last_count
         else:
             position.revision, position.seen = batch.last_revision, batch.last_count
         self._subscriber.deliver(batch)
-        return self._stream is not None  # the subscriber may have detached
 
     def _start_relay(self, position: Position) -> None:
         try:
@@ -419,7 +444,7 @@ class Subscription:
                 events = relay.take()
                 if not events:
                     break
-                self._deliver(position, self._encoder.batch_of(events))
+                self._deliver_unseen(position, events)
                 delay_seconds = 0.0
         except KvorumError as error:
             self._fail(_relay_error(error))

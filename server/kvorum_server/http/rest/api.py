@@ -161,7 +161,7 @@ async def _serve(operation: Operation, call: RestCall) -> web.StreamResponse:
         error = rest_error(failure)
     if not call.exchange.is_streaming:
         return error.response()
-    return await call.exchange.end_events(format_event("error", error.document) + b"\n")
+    return await call.exchange.end_events(format_event("error", error.encode()) + b"\n")
 
 
 async def _describe(_: web.Request) -> web.Response:

@@ -35,9 +35,12 @@ class RestError(Exception):
         self.document: dict[str, object] = {"error": shorten(message), "code": code}
         self.headers = dict(HEADERS_OF_STATUS.get(status, {}))
 
+    def encode(self) -> str:
+        return json.dumps(self.document, separators=(",", ":"))
+
     def response(self) -> web.Response:
         headers = {**HEADERS, **self.headers, "Content-Type": "application/json"}
-        return web.Response(status=self.status, body=json_line(self.document), headers=headers)
+        return web.Response(status=self.status, body=f"{self.encode()}\n".encode(), headers=headers)
 
 
 def rest_error(error: KvorumError | RestError) -> RestError:
@@ -52,7 +55,3 @@ def rest_error(error: KvorumError | RestError) -> RestError:
     if isinstance(error, Compacted):
         result.document["oldest_revision"] = error.oldest_revision
     return result
-
-
-def json_line(document: object) -> bytes:
-    return json.dumps(document, separators=(",", ":")).encode() + b"\n"

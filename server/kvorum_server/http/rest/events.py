@@ -8,14 +8,15 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from kvorum import InvalidRequest, Item
+from kvorum import InvalidRequest
+from kvorum_proto.command_pb2 import Item
 from kvorum_proto.kv_pb2 import WatchEvent
 from kvorum_server.gateway.subscription import EventBatch, Position
-from kvorum_server.http.rest.errors import json_line
-from kvorum_server.http.rest.exchange import RestExchange, bytes_field, item_document
+from kvorum_server.http.rest.exchange import RestExchange
+from kvorum_server.http.rest.items import encode_deleted, encode_item
 
-SEPARATOR: Final = b"\0"
-"""Separates the events in an encoded batch. JSON never contains this byte."""
+TERMINATOR: Final = b"\0"
+"""Ends each event in an encoded batch. JSON never contains this byte."""
 POSITION: Final = re.compile("([0-9]{1,9}):([1-9][0-9]{0,17}):([0-9]{1,9})")
 
 
@@ -35,29 +36,27 @@ def parse_event_id(text: str) -> dict[int, tuple[int, int]]:
     return positions
 
 
-def format_event(kind: str, document: object) -> bytes:
-    """Encode a server-sent event of type `kind` with `document` as its JSON data. The blank line
-    that ends the event is omitted, so that an ID can be appended.
+def format_event(kind: str, data: str) -> bytes:
+    """Encode a server-sent event of type `kind` with one line of `data`. The blank line that ends
+    the event is omitted, so that an ID can be appended.
     """
-    return b"event: %s\ndata: %s" % (kind.encode(), json_line(document))
+    return f"event: {kind}\ndata: {data}\n".encode()
 
 
 def encode_events(events: list[WatchEvent]) -> bytes:
-    """Encode the watch `events` as server-sent events without IDs, separated by SEPARATOR."""
-    return SEPARATOR.join(map(_encode_event, events))
+    """Encode the watch `events` as server-sent events without IDs, each followed by TERMINATOR."""
+    return b"".join([_encode_change(event.item) + TERMINATOR for event in events])
 
 
-def _encode_event(event: WatchEvent) -> bytes:
-    item = event.item
+def _encode_change(item: Item) -> bytes:
     if item.version:  # a deleted key has version 0
-        return format_event("put", item_document(item))
-    document = {**bytes_field("key", item.key), "mod_revision": item.mod_revision}
-    return format_event("delete", document)
+        return format_event("put", encode_item(item))
+    return format_event("delete", encode_deleted(item))
 
 
 def encode_existing(items: Iterable[Item]) -> bytes:
     """Encode the `items` that existed before a watch started as ``put`` events without IDs."""
-    return b"".join(format_event("put", item_document(item)) + b"\n" for item in items)
+    return b"".join([_encode_change(item) + b"\n" for item in items])
 
 
 def _id_of(positions: Sequence[Position]) -> dict[int, tuple[int, int]]:
@@ -89,7 +88,7 @@ class EventOutput:
         """
         if batch is None:
             self._sent = _id_of(positions)
-            self._exchange.post(format_event("progress", {}) + self._id_line())
+            self._exchange.post(format_event("progress", "{}") + self._id_line())
             return
         group = self._group_of(batch.events[0].item.key)
         # `positions` is valid only after the last event. Each event's own ID counts on from the
@@ -97,13 +96,15 @@ class EventOutput:
         revision, count = self._sent[group]
         self._sent = _id_of(positions)
         parts = []
-        for event, encoded in zip(batch.events, batch.encoded.split(SEPARATOR), strict=True):
-            count = count + 1 if event.item.mod_revision == revision else 1
-            revision = event.item.mod_revision
+        encoded_events = batch.encoded.split(TERMINATOR)[:-1]
+        for event, encoded in zip(batch.events, encoded_events, strict=True):
+            event_revision: int = event.item.mod_revision
+            count = count + 1 if event_revision == revision else 1
+            revision = event_revision
             self._sent[group] = (revision, count)
             parts += [encoded, self._id_line()]
         self._exchange.post(b"".join(parts))
 
     def _id_line(self) -> bytes:
-        parts = (b"%d:%d:%d" % (group, *position) for group, position in self._sent.items())
-        return b"id: %s\n\n" % b",".join(parts)
+        parts = [f"{group}:{revision}:{count}" for group, (revision, count) in self._sent.items()]
+        return f"id: {','.join(parts)}\n\n".encode()

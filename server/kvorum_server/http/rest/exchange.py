@@ -1,42 +1,18 @@
 """Reads the body of a REST request from the client, and sends the response."""
 
 import asyncio
-import base64
 from collections.abc import Mapping
 from http import HTTPStatus
 
 from aiohttp import web
 
-from kvorum import InvalidRequest, Item
-from kvorum_proto import command_pb2 as wire
+from kvorum import InvalidRequest
 from kvorum_server.http.api_calls import PART_BYTES, TRANSFER_SECONDS, HttpExchange, SharedBuffers
 from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.http.rest.errors import HEADERS, RestError
 
 EVENT_HEADERS = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
 """``X-Accel-Buffering`` stops an nginx proxy from buffering the events."""
-
-
-def item_document(item: Item | wire.Item, *, has_value: bool = True) -> dict[str, object]:
-    return {
-        **bytes_field("key", item.key),
-        **(bytes_field("value", item.value) if has_value else {}),
-        "create_revision": item.create_revision,
-        "mod_revision": item.mod_revision,
-        "version": item.version,
-    }
-
-
-def bytes_field(name: str, value: bytes) -> dict[str, str]:
-    r"""Return the JSON field `name` with `value` as text, or as base64 if it is not UTF-8.
-
-    >>> bytes_field("key", b"\xff")
-    {'key': '/w==', 'key_encoding': 'base64'}
-    """
-    try:
-        return {name: value.decode()}
-    except UnicodeDecodeError:
-        return {name: base64.b64encode(value).decode(), f"{name}_encoding": "base64"}
 
 
 class RestExchange(HttpExchange):

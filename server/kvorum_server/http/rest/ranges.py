@@ -1,5 +1,6 @@
 """Lists and watches keys by prefix: ``/v1/kv`` and ``/v1/watch``."""
 
+import json
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from typing import Final
@@ -8,7 +9,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from kvorum import Compacted, FutureRevision, InvalidRequest, Item
-from kvorum_proto.command_pb2 import Query
+from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.gateway.limits import PAGE_BYTES
 from kvorum_server.gateway.open_streams import OpenStreams
@@ -19,14 +20,13 @@ from kvorum_server.gateway.subscription import (
 )
 from kvorum_server.gateway.watch_call import serve_watch
 from kvorum_server.http.rest.call import RestCall
-from kvorum_server.http.rest.errors import json_line
 from kvorum_server.http.rest.events import (
     EventOutput,
     encode_events,
     encode_existing,
     parse_event_id,
 )
-from kvorum_server.http.rest.exchange import item_document
+from kvorum_server.http.rest.items import encode_item
 from kvorum_server.http.rest.urls import proxy_prefix
 from kvorum_server.types import TO_THE_END
 
@@ -70,22 +70,21 @@ class Ranges:
                     max_staleness=max_staleness,
                 )
                 items, has_more = await _first_page(scan, limit)
-        document: dict[str, object] = {
-            "items": [item_document(item, has_value=not keys_only) for item in items]
-        }
-        headers = {"Content-Type": "application/json"}
+        listed = ",".join([encode_item(item, has_value=not keys_only) for item in items])
+        members = [f'"items":[{listed}]']
         if has_more:
             query = {"prefix": prefix, "after": items[-1].key, "limit": limit}
             if max_staleness is not None:
                 query["max_staleness"] = parameters.key("max_staleness")
             flag = "&keys_only=true" if keys_only else ""
             base = proxy_prefix(call.request.headers.get("X-Forwarded-Prefix", ""))
-            document["next"] = f"{base}/v1/kv?{urlencode(query, safe='/')}{flag}"
-        body = json_line(document)
+            url = f"{base}/v1/kv?{urlencode(query, safe='/')}{flag}"
+            members.append(f'"next":{json.dumps(url)}')
+        body = f"{{{','.join(members)}}}\n".encode()
         # Free the items before waiting for the client, because the memory limit counts only the
         # body.
-        del scan, items, document
-        return await call.exchange.respond(body, headers)
+        del scan, items, listed, members
+        return await call.exchange.respond(body, {"Content-Type": "application/json"})
 
     async def watch(self, call: RestCall) -> web.StreamResponse:
         """Stream the changes to a key or prefix as server-sent events. This never returns: it
@@ -121,7 +120,7 @@ class Ranges:
                 await _check_history(call, wanted, starts)
             call.exchange.start_events()
 
-        def post_existing(page: list[Item]) -> None:
+        def post_existing(page: list[wire.Item]) -> None:
             call.exchange.post(encode_existing(page))
 
         await serve_watch(
@@ -155,7 +154,7 @@ async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[in
     Otherwise a browser's EventSource would reconnect forever.
     """
     for group, revision in starts.items():
-        query = Query()
+        query = wire.Query()
         query.range.key, query.range.range_end = wanted.key, wanted.range_end
         # The changes of a revision are available only while the revision before it is readable.
         query.range.revision = max(revision - 1, 1)

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from kvorum import AsyncClient, Compacted, KvorumError
-from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.command_pb2 import Item
+from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from kvorum_server.gateway.subscription import EventBatch, EventEncoder, Subscription
 from kvorum_server.gateway.watch_call import encode_changes
 from kvorum_server.node.node import Node
@@ -99,6 +100,18 @@ async def test_subscriber_detached_within_a_revision_gets_each_event_once(
         await reader.read(len(expected))
     assert reader.events == expected
     assert sum(batch.last_revision == deletion for batch in reader.batches) >= 3
+
+
+@pytest.mark.parametrize("count", range(1, 5))
+def test_parts_of_a_split_batch_have_the_encoding_of_their_events(count: int) -> None:
+    events = [
+        WatchEvent(item=Item(key=b"k" * size, mod_revision=size // 2)) for size in range(2, 7)
+    ]
+    encoder = EventEncoder(encode_changes)
+    head, tail = encoder.split(encoder.batch_of(events), count)
+    assert head.encoded == encode_changes(events[:count])
+    assert tail.encoded == encode_changes(events[count:])
+    assert (head.last_count, tail.last_count) == (2 - count % 2, 1)
 
 
 async def test_writes_while_detached_are_read_from_the_history(tmp_path: Path) -> None:

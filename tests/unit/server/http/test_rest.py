@@ -361,6 +361,27 @@ async def test_watch_resumes_exactly_after_every_event_in_several_partitions(tmp
         stream.close()
 
 
+async def test_lists_and_events_escape_all_but_printable_ascii(rest):
+    texts = ['"\\', "\0\r\n\n", "é\x85\u2028\U0001f600", "{}%s"]
+    values = [b"", b"\xff\0", b"\xed\xa0\x80", *(text.encode() for text in texts)]
+    pairs = sorted((b"k" + value, value) for value in values)
+    first = (await rest.kv.put("other", "")).revision
+    for key, value in pairs:
+        await rest.kv.put(key, value)
+    _, listing, _ = await rest("GET", "/v1/kv?prefix=k")
+    await rest.kv.delete_range(prefix="k")
+    async with await rest.watch(f"prefix=k&from_revision={first}") as stream:
+        await next_event(stream)
+        sent = [await stream.content.readuntil(b"\n\n") for _ in range(2 * len(pairs))]
+    data = [re.fullmatch(rb"event: \w+\ndata: ([ -~]+)\nid: \S+\n\n", one)[1] for one in sent]
+    puts, deletes = data[: len(pairs)], data[len(pairs) :]
+    assert listing == b'{"items":[%s]}\n' % b",".join(puts)
+    assert [
+        (bytes_in(one, "key"), bytes_in(one, "value")) for one in map(json.loads, puts)
+    ] == pairs
+    assert [bytes_in(json.loads(one), "key") for one in deletes] == [key for key, _ in pairs]
+
+
 async def test_event_id_of_another_watch_skips_no_later_change(rest):
     revision = (await rest.kv.put("other", "1")).revision
     await rest.kv.put("k", "1")
