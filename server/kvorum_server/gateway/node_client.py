@@ -2,17 +2,20 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextvars import ContextVar
+from dataclasses import replace
 from functools import partial
-from typing import Literal, TypeVar
+from typing import Any, Final, Literal, TypeVar, cast
 
-from kvorum import AsyncClient, Duration
-from kvorum_proto.command_pb2 import CommandBatch, Query
+from kvorum import AsyncClient, Duration, ScanResult
+from kvorum_proto.command_pb2 import CommandBatch, Item, Query, Result
 from kvorum_proto.wire.rules import STORAGE_QUOTA
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.origin import ORIGIN
 from kvorum_server.gateway.sdk import (
+    RANGE,
     SILENT,
     Bytes,
     Caller,
@@ -30,6 +33,27 @@ from kvorum_server.gateway.sdk import (
 )
 
 T = TypeVar("T")
+
+
+def _wire_range(result: Result) -> ScanResult:
+    page = result.range
+    # The messages have the same attributes as the library's items.
+    return ScanResult(page.revision, cast(Any, page.items), page.count, page.next_key)
+
+
+_WIRE_RANGE: Final = replace(RANGE, decode=_wire_range)
+_range_decoder: ContextVar[Decoder[Any]] = ContextVar("range_decoder", default=RANGE)
+
+
+async def next_wire_page(pages: AsyncIterator[Any]) -> list[Item] | None:
+    """Return the next of the `pages` of a ``NodeClient``'s scan, or None at the end. The items stay
+    protobuf messages, because converting them back and forth would double the cost of the scan.
+    """
+    token = _range_decoder.set(_WIRE_RANGE)
+    try:
+        return await anext(pages, None)
+    finally:
+        _range_decoder.reset(token)
 
 
 class ForwardingCaller(Caller):
@@ -70,6 +94,8 @@ class ForwardingCaller(Caller):
     ) -> Pending[T]:
         query = Query.FromString(query.SerializeToString())  # several groups may share it
         query.origin = ORIGIN.get()
+        if decoder is RANGE:
+            decoder = _range_decoder.get()
         loop = asyncio.get_running_loop()
         seconds = self.seconds(timeout)
         future: asyncio.Future[T] = loop.create_future()

@@ -13,7 +13,7 @@ from kvorum._cluster.status import cluster_status, has_leaders
 from kvorum._core.call import CommandCall, QueryCall, Request, failure_at_deadline, too_large
 from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
 from kvorum._core.log import SILENT
-from kvorum._core.results import DONE, Decoder
+from kvorum._core.results import DONE, RANGE, Decoder
 from kvorum._core.route import Route
 from kvorum._core.routing import RoutingTable
 from kvorum._core.scan import Paged
@@ -56,6 +56,7 @@ __all__ = [
     "INT64_MAX",
     "MANAGED_LEASE_MIN",
     "QUIET_SECONDS",
+    "RANGE",
     "RESERVED",
     "RETRYABLE_CODES",
     "SILENT",

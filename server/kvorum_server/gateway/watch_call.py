@@ -5,8 +5,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import Protocol
 
-from kvorum import Item, KvorumError, Watch
+from kvorum import KvorumError, Watch
 from kvorum_proto import store_pb2 as api
+from kvorum_proto.command_pb2 import Item
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.subscription import (

@@ -10,6 +10,7 @@ from typing import Any
 import grpc.aio
 
 from kvorum import AsyncClient
+from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.gateway.gateway import reachable
 from kvorum_server.gateway.store import MESSAGE_BYTES
@@ -154,6 +155,21 @@ async def test_present_items_precede_the_first_resume_position(tmp_path: Path) -
         while not (message := await watch.read()).resume:
             keys += [change.item.key for change in message.changes]
         assert (keys, message) == ([b"k1"], api.Changes(resume={1: revision + 1}))
+
+
+async def test_scan_of_several_partitions_equals_that_of_the_library(tmp_path: Path) -> None:
+    async with serving(tmp_path, partitions=3, scan_page_keys_max=7) as setup:
+        await setup.kv.put_many({b"k\xff\0%d" % number: b"\0" * number for number in range(60)})
+        await setup.kv.put("ké", LARGE_VALUE, ttl=600)
+        fields = [field.name for field in wire.Item.DESCRIPTOR.fields]
+        for options in ({}, {"reverse": True, "limit": 50}, {"keys_only": True}):
+            scan = start_call(setup.channel, api.ScanRequest(prefix=b"k", **options))
+            found = [item async for message in scan for item in message.items]
+            assert found == [
+                wire.Item(**{name: getattr(item, name) for name in fields})
+                async for item in setup.kv.scan(prefix="k", **options)
+            ]
+            assert len(found) == options.get("limit", 61)
 
 
 async def test_scan_that_is_not_read_holds_at_most_a_page(tmp_path: Path) -> None:
