@@ -63,14 +63,12 @@ A bare None stands for skipped data, so that a scan can pause.
 
 
 class History:
-    __slots__ = ("_current_prefix", "_event_end", "_event_prefix", "_history_prefix", "space")
+    __slots__ = ("_current_prefix", "_history_prefix", "space")
 
     def __init__(self, space: int) -> None:
         self.space = space
         self._current_prefix = table_prefix(space, Table.CURRENT)
         self._history_prefix = table_prefix(space, Table.HISTORY)
-        self._event_prefix = table_prefix(space, Table.EVENT)
-        self._event_end = table_end(space, Table.EVENT)
 
     def version_at(
         self, view: RowSource, key: bytes, revision: int, pending: Pending | None = None
@@ -86,7 +84,7 @@ class History:
         newest = self._newest(view, escaped, revision)
         if newest is None:
             return None
-        past = self._resolve(view, escaped, *newest, pending)
+        past = HistoryReader(view, self.space).version(*newest, pending)
         return None if past is None else with_value(view, self.space, current_key, past)
 
     def versions_at(self, view: RowSource, query: Range) -> PastRows:
@@ -96,6 +94,7 @@ class History:
         """
         revision = query.revision
         reverse = query.reverse
+        reader = HistoryReader(view, self.space)
         live_rows = current_rows(view, self.space, query)
         past_rows = self._history_rows(view, query)
         current = next(live_rows, None)
@@ -147,9 +146,10 @@ class History:
                 if query.count_only:
                     found = b""
                 else:
-                    if newest[1][0] == HistoryKind.POINTER:
+                    reads = reader.reads
+                    found = reader.version(*newest)
+                    if reader.reads != reads:
                         yield from repeat(None, POINTER_ROWS)
-                    found = self._resolve(view, escaped, *newest, None)
             yield self._current_prefix + escaped, found
 
     def recent_versions_at(self, view: RowSource, query: Range, deletes: set[bytes]) -> PastRows:
@@ -160,6 +160,7 @@ class History:
         """
         revision: int = query.revision
         reverse: bool = query.reverse
+        reader = HistoryReader(view, self.space)
         keys = {self._current_prefix + escaped for escaped in deletes}
         # The next key in scan order is last, so that `pop` is cheap.
         deleted = sorted(keys, reverse=not reverse)
@@ -168,7 +169,7 @@ class History:
             while deleted and (deleted[-1] >= key if reverse else deleted[-1] <= key):
                 other = deleted.pop()
                 if other != key:  # a key that was created again is handled below
-                    yield from self._past_row(view, other, revision)
+                    yield from self._past_row(view, reader, other, revision)
             if mod_revision(version) <= revision:
                 yield row
                 continue
@@ -179,18 +180,18 @@ class History:
             if existed and query.count_only:
                 yield key, b""
             elif existed or key in keys:
-                yield from self._past_row(view, key, revision)
+                yield from self._past_row(view, reader, key, revision)
             else:
                 yield key, None
         while deleted:
-            yield from self._past_row(view, deleted.pop(), revision)
+            yield from self._past_row(view, reader, deleted.pop(), revision)
 
-    def _past_row(self, view: RowSource, row_key: bytes, revision: int) -> PastRows:
+    def _past_row(
+        self, view: RowSource, reader: "HistoryReader", row_key: bytes, revision: int
+    ) -> PastRows:
         yield from repeat(None, POINTER_ROWS)
-        escaped = row_key[PREFIX_BYTES:]
-        newest = self._newest(view, escaped, revision)
-        version = None if newest is None else self._resolve(view, escaped, *newest, None)
-        yield row_key, version
+        newest = self._newest(view, row_key[PREFIX_BYTES:], revision)
+        yield row_key, None if newest is None else reader.version(*newest)
 
     def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
         """Return the key's newest history row at or below `revision`, or None."""
@@ -210,53 +211,89 @@ class History:
             start = self._history_prefix + beyond + AFTER_REVISIONS
         return view.scan(start, end, reverse=query.reverse) if start < end else iter(())
 
-    def _resolve(
-        self,
-        view: RowSource,
-        escaped: bytes,
-        row_key: bytes,
-        row: bytes,
-        pending: Pending | None,
-    ) -> bytes | None:
+
+class HistoryReader:
+    """Finds the versions of history rows in `view`, which must not change in the meantime.
+
+    The last event row is kept, because neighbouring keys were often written together. ``reads``
+    counts the event rows that were read.
+    """
+
+    __slots__ = (
+        "_chunk",
+        "_events",
+        "_first_revision",
+        "_last_revision",
+        "_space",
+        "_view",
+        "reads",
+    )
+
+    def __init__(self, view: RowSource, space: int) -> None:
+        self._view = view
+        self._space = space
+        self._events = b""
+        """The chunk `_chunk` of the entry that wrote `_first_revision` to `_last_revision`."""
+        self._chunk = self._first_revision = self._last_revision = 0
+        self.reads = 0
+
+    def version(self, row_key: bytes, row: bytes, pending: Pending | None = None) -> bytes | None:
         """Return the version that the history `row` holds or points to, or None for a tombstone."""
         if row[0] == HistoryKind.INLINE:
             return row[1:]
         if row[0] == HistoryKind.TOMBSTONE:
             return None
         _, _, chunk, offset = POINTER.unpack(row)
+        key = unescape(row_key[PREFIX_BYTES : -REVISION.size])
         (revision,) = REVISION.unpack_from(row_key, len(row_key) - REVISION.size)
-        first_key = self._event_prefix + EVENT_KEY.pack(revision, 0)
-        first = next(view.scan(first_key, self._event_end), None)
-        if first is None and pending is not None:  # the current entry has written the version
-            return pending(chunk, unescape(escaped), revision)
-        if first is None:
+        is_kept = chunk == self._chunk and self._first_revision <= revision <= self._last_revision
+        if not is_kept and not self._read(key, revision, chunk):
+            if pending is not None:  # the current entry has written the version
+                return pending(chunk, key, revision)
             raise DamagedRows(
-                self.space,
+                self._space,
                 f"the stored history of a key refers to revision {revision}, but the change event "
                 "of that revision is missing from storage",
             )
-        event_key, events = first
-        last_revision, first_chunk = EVENT_KEY.unpack_from(event_key, PREFIX_BYTES)
-        if chunk != first_chunk:
-            other = view.get(self._event_prefix + EVENT_KEY.pack(last_revision, chunk))
-            if other is None:
-                raise DamagedRows(
-                    self.space,
-                    f"the value that the key {unescape(escaped)!r} had at revision {revision} is "
-                    "missing from storage",
-                )
-            events = other
+        events = self._events
         _, key_bytes, version_bytes = EVENT.unpack_from(events, offset)
         key_start = offset + EVENT.size
         version_start = key_start + key_bytes
         version = events[version_start : version_start + version_bytes]
-        if escape(events[key_start:version_start]) != escaped or mod_revision(version) != revision:
+        if events[key_start:version_start] != key or mod_revision(version) != revision:
             raise DamagedRows(
-                self.space,
+                self._space,
                 f"looking up the value that a key had at revision {revision} returned the value "
                 "of another key or revision",
             )
         return version
+
+    def _read(self, key: bytes, revision: int, chunk: int) -> bool:
+        """Read a `chunk` of the entry that wrote `key` at `revision`. Return False if that entry
+        has no event rows.
+        """
+        self.reads += 1
+        prefix = table_prefix(self._space, Table.EVENT)
+        start = prefix + EVENT_KEY.pack(revision, 0)
+        first = next(self._view.scan(start, table_end(self._space, Table.EVENT)), None)
+        if first is None:
+            return False
+        event_key, events = first
+        last_revision, first_chunk = EVENT_KEY.unpack_from(event_key, PREFIX_BYTES)
+        if chunk != first_chunk:
+            other = self._view.get(prefix + EVENT_KEY.pack(last_revision, chunk))
+            if other is None:
+                raise DamagedRows(
+                    self._space,
+                    f"the value that the key {key!r} had at revision {revision} is missing from "
+                    "storage",
+                )
+            events = other
+        self._events = events
+        self._chunk = chunk
+        self._first_revision = revision
+        self._last_revision = last_revision
+        return True
 
 
 def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[bytes, bytes]]:

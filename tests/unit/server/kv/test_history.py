@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_proto.command_pb2 import Delete, Put, Range, Submission
+from kvorum_proto.command_pb2 import Delete, DeleteRange, Operation, Put, Range, Submission, Txn
 from kvorum_server.config import Config
 from kvorum_server.kv.versions.history import WALKED_MAX, History
+from kvorum_server.kv.versions.mvcc import value_of
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import Table, escape, table_prefix
@@ -89,3 +90,24 @@ def test_scan_cost_is_bounded_for_frequently_written_key(engine: Engine, reverse
         assert len([found for found in steps if found and found[1]]) == (1 if revision == 2 else 3)
         assert view.rows < 2 * WALKED_MAX
         assert len(steps) < 4 * WALKED_MAX
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_keys_written_together_share_the_read_of_an_event_row(
+    engine: Engine, reverse: bool
+) -> None:
+    harness = Harness()
+    values = {b"%03d" % number: b"%900d" % number for number in range(300)}
+    puts = [Operation(put=Put(key=key, value=value)) for key, value in values.items()]
+    for start in range(0, len(puts), 100):  # each entry has two revisions and two event rows
+        halves = puts[start : start + 50], puts[start + 50 : start + 100]
+        harness.apply(*(Submission(txn=Txn(success=half)) for half in halves))
+    revision = harness.machine.status().revision
+    harness.do(Submission(delete_range=DeleteRange(key=b"0", range_end=b"9")))
+    engine.write(dict(harness.rows()))
+    view = CountedView(engine)
+    query = Range(key=b"0", range_end=b"9", revision=revision, reverse=reverse)
+    found = [value_of(row[1]) for row in History(SPACE).versions_at(view, query) if row and row[1]]
+    assert found == [values[key] for key in sorted(values, reverse=reverse)]
+    history_rows = 2 * len(values)
+    assert view.rows - history_rows <= 12
