@@ -1,11 +1,11 @@
 """The overlay, through which the commands of one turn see each other's changes.
 
-A point access is one dictionary lookup. The sorted key list for scans is built by the first scan of
-a turn and maintained after that.
+A point access is one dictionary lookup. Only a scan updates the sorted list of keys.
 """
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
+from itertools import islice
 
 from kvorum_server.storage.engine import Engine
 
@@ -29,7 +29,8 @@ class Overlay:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self._rows: dict[bytes, bytes | None] = {}
-        self._keys: list[bytes] | None = None
+        self._keys: list[bytes] = []
+        """The keys that `_rows` had at the last scan, in order."""
         self.prefetched: dict[bytes, bytes | None] | None = None
         """Rows that ``kv/prefetch.py`` has read in advance for the running entry or query."""
         self.prefetched_ranges: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] | None = None
@@ -54,13 +55,9 @@ class Overlay:
         return self.engine.peek(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        if self._keys is not None and key not in self._rows:
-            insort(self._keys, key)
         self._rows[key] = value
 
     def delete(self, key: bytes) -> None:
-        if self._keys is not None and key not in self._rows:
-            insort(self._keys, key)
         self._rows[key] = None
 
     def needs_engine(self, start: bytes, end: bytes) -> bool:
@@ -76,8 +73,7 @@ class Overlay:
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the rows in [start, end) as of this call, optionally in reverse."""
-        if self._keys is None:
-            self._keys = sorted(self._rows)
+        self._sort_keys()
         changed = self._keys[bisect_left(self._keys, start) : bisect_left(self._keys, end)]
         below: Iterator[tuple[bytes, bytes]]
         rows = self.prefetched_ranges.get((start, end)) if self.prefetched_ranges else None
@@ -93,6 +89,15 @@ class Overlay:
             changed.reverse()
         return _merge([(key, self._rows[key]) for key in changed], below, reverse)
 
+    def _sort_keys(self) -> None:
+        added = len(self._rows) - len(self._keys)
+        if added > len(self._keys):
+            self._keys = sorted(self._rows)
+        elif added:
+            # No key is removed before `flush`, so the new ones are the last of the dictionary.
+            for key in islice(reversed(self._rows), added):
+                insort(self._keys, key)
+
     def changes(self) -> list[tuple[bytes, bytes | None]]:
         """Return the buffered rows. A value of None is a deletion."""
         return list(self._rows.items())
@@ -101,7 +106,7 @@ class Overlay:
         if self._rows:
             self.engine.write(self._rows)
             self._rows = {}
-            self._keys = None
+            self._keys = []
 
 
 def _merge(

@@ -222,13 +222,15 @@ class RocksEngine:
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         self._pin_snapshots()
         batch = WriteBatch(raw_mode=True)
-        put = batch.put
+        put, delete = batch.put, batch.delete
         self._writes += 1
-        for key, value in rows.items():
+        # The memtable inserts a key faster if it is close to the previous one.
+        for key in sorted(rows):
+            value = rows[key]
             if value is not None:
                 put(key, value)
             else:
-                batch.delete(key)
+                delete(key)
         self._gaps.update(rows)
         self._empty.update(rows)
         if self._free_bytes is not None:

@@ -119,7 +119,7 @@ def write_applied_index_separately(patch: pytest.MonkeyPatch) -> None:
     """The applied index and the data are written to the engine in separate batches."""
 
     def flush(self: Overlay) -> None:
-        rows, self._rows, self._keys = self._rows, {}, None
+        rows, self._rows, self._keys = self._rows, {}, []
         meta = {key: row for key, row in rows.items() if key[TABLE_BYTE] == Table.META}
         data = {key: row for key, row in rows.items() if key not in meta}
         for part in (meta, data):
