@@ -233,7 +233,7 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
     others = (step for step in plan.steps() if step.action != "delete")
     # Scripts expect two columns, so the authors appear only in output for people.
     authors = plan.authors if diff or sys.stdout.isatty() else {}
-    for step in islice(chain(deletes, others), limit):
+    for step in islice(chain(islice(deletes, plan.deleted), others), limit):
         author = f"\t{escape(authors[step.key].encode())}" if step.key in authors else ""
         write(f"{step.action}\t{escape(step.key)}{author}")
         if diff and step.action != "skip":

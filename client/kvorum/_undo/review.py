@@ -68,9 +68,9 @@ async def _authors(timeline: Timeline, keys: list[bytes]) -> dict[bytes, str]:
     authors: dict[bytes, str] = {}
 
     def record(change: HistoryEvent | None) -> None:
-        if change and change.time_us and change.item.key in missing:
-            del missing[change.item.key]
-            authors[change.item.key] = author_label(change)
+        if change and change.time_us and (key := change.item.key) in missing:
+            del missing[key]
+            authors[key] = author_label(change)
 
     count = len(keys) + OTHER_CHANGES_MAX // len(timeline.groups)
     for group, newest in (await timeline.now()).items():

@@ -81,7 +81,7 @@ class RevertSelection:
             is_in_range
             and not key.startswith(RESERVED)
             and (not self._match or any(matches(key) for matches in self._match.values()))
-            and not any(matches(key) for matches in self._exclude.values())
+            and not (self._exclude and any(matches(key) for matches in self._exclude.values()))
         )
 
     def __str__(self) -> str:

@@ -107,6 +107,10 @@ class TimelineQueries:
             common = first[:-1]
         oldest = max(versions.compacted_revision, query.after_revision)
         newest = query.until_revision if query.until_revision > 0 else REVISION_MAX
+        limit: int = query.limit
+        keys_only: bool = query.keys_only
+        transactions_only: bool = query.transactions_only
+        changes = page.changes
         budget = Budget(self._config)
         rows_left = self._config.scan_slice_rows
         values = versions.values(self._engine)
@@ -121,7 +125,7 @@ class TimelineQueries:
                 continue
             trailer = trailer_of(row)
             rows_left -= 1 + len(trailer.authors)  # the cost of decoding
-            if query.transactions_only and not _has_transaction(trailer, query.started_until_us):
+            if transactions_only and not _has_transaction(trailer, query.started_until_us):
                 continue
             found = events(row)[:remaining]
             details = details_by_position(trailer)
@@ -133,21 +137,21 @@ class TimelineQueries:
                 if not (is_in_range and oldest < revision <= newest):
                     continue
                 author = author_of(trailer, revision)
-                if query.transactions_only and not (author and author.transaction):
+                if transactions_only and not (author and author.transaction):
                     continue
-                if not query.keys_only:
+                if not keys_only:
                     version = values.complete(current + escape(key), version)
-                size = len(key) + (0 if query.keys_only else len(version))
+                size = len(key) + (0 if keys_only else len(version))
                 # Reading a large value costs `READ_ROWS`. One read beyond the limit is allowed, so
                 # that every page has at least one change.
                 is_slow = values.reads * READ_ROWS > self._config.scan_slice_rows + READ_ROWS
-                if 0 < query.limit <= len(page.changes) or is_slow or not budget.take(size):
+                if 0 < limit <= len(changes) or is_slow or not budget.take(size):
                     page.cursor = CURSOR.pack(name, index + 1)  # this event has not been listed
                     return
-                change = page.changes.add(
+                change = changes.add(
                     time_us=trailer.time_us, author=author, leases=details.get(index)
                 )
-                fill_item(change.item, key, version, keys_only=query.keys_only)
+                fill_item(change.item, key, version, keys_only=keys_only)
 
     def revision_at(self, query: TimeQuery, log_time: int) -> Result:
         """Return the revision that was current at ``query.time_us``, unless that is uncertain.
