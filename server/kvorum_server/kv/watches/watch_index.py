@@ -10,7 +10,6 @@ span stays in the tree after its last watch is removed, so a paused watch can re
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
 KEY_SPACE_END = b"\x00"
@@ -29,19 +28,21 @@ class WatchedRange(Protocol):
 AnyWatcher = TypeVar("AnyWatcher", bound=WatchedRange)
 
 
-@dataclass(slots=True, eq=False)
+# mypyc cannot compile a generic dataclass.
 class Span(Generic[AnyWatcher]):
     """A range [start, end) and its watchers. An empty ``end`` means the end of the key space."""
 
-    start: bytes
-    end: bytes
-    watchers: dict[AnyWatcher, None] = field(default_factory=dict)
+    __slots__ = ("end", "start", "watchers")
+
+    def __init__(self, start: bytes, end: bytes) -> None:
+        self.start = start
+        self.end = end
+        self.watchers: dict[AnyWatcher, None] = {}
 
     def reaches(self, key: bytes) -> bool:
         return not self.end or key < self.end
 
 
-@dataclass(slots=True)
 class IntervalNode(Generic[AnyWatcher]):
     """A node of the interval tree: the spans that contain ``centre``, and the subtrees of the spans
     entirely below and above it.
@@ -50,12 +51,21 @@ class IntervalNode(Generic[AnyWatcher]):
     examines only matching spans, plus one per node.
     """
 
-    centre: bytes
-    by_start: list[Span[AnyWatcher]]
-    by_end: list[Span[AnyWatcher]]
-    """In descending order."""
-    below: "IntervalNode[AnyWatcher] | None"
-    above: "IntervalNode[AnyWatcher] | None"
+    __slots__ = ("above", "below", "by_end", "by_start", "centre")
+
+    def __init__(
+        self,
+        centre: bytes,
+        spans: list[Span[AnyWatcher]],
+        below: "IntervalNode[AnyWatcher] | None",
+        above: "IntervalNode[AnyWatcher] | None",
+    ) -> None:
+        self.centre = centre
+        self.by_start = spans
+        self.by_end = sorted(spans, key=lambda span: (not span.end, span.end), reverse=True)
+        """In descending order."""
+        self.below = below
+        self.above = above
 
 
 class WatchIndex(Generic[AnyWatcher]):
@@ -175,5 +185,4 @@ def _tree(spans: list[Span[AnyWatcher]]) -> IntervalNode[AnyWatcher] | None:
             across.append(span)
         else:
             below.append(span)
-    by_end = sorted(across, key=lambda span: (not span.end, span.end), reverse=True)
-    return IntervalNode(centre, across, by_end, _tree(below), _tree(above))
+    return IntervalNode(centre, across, _tree(below), _tree(above))
