@@ -507,6 +507,13 @@ def write_quorum_of_two(options: Options) -> Options:
     )
 
 
+def wide_elections(options: Options) -> Options:
+    """Like ``half_replicated_entries``, but an election needs four of the five nodes, and so often
+    includes a deposed leader. For Multi-Paxos.
+    """
+    return replace(half_replicated_entries(options), write_quorum=2)
+
+
 def catalog_without_quorum(options: Options) -> Options:
     """Isolate two of five nodes for long periods. For Multi-Paxos.
 
@@ -678,6 +685,7 @@ PROFILES = (
     old_disks,
     scarce_space,
     write_quorum_of_two,
+    wide_elections,
     regional_network,
     continental_network,
     global_network,

@@ -135,7 +135,7 @@ MUTANTS = (
     Mutant(
         paxos.compare_accepted_logs_by_length,
         "Paxos Made Simple, P2c",
-        together(profiles.half_replicated_entries, profiles.paxos),
+        together(profiles.wide_elections, profiles.paxos),
     ),
     Mutant(
         paxos.recover_only_first_batch,
