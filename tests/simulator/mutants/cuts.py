@@ -53,17 +53,6 @@ def scan_without_reservation(patch):
     patch.setattr(cuts, "Reservation", NoReservation)
 
 
-def trust_reservation(patch):
-    """A scan does not check the revisions that it has read under a reservation."""
-    original = cuts._under_reservation
-
-    async def under_reservation(*arguments):
-        _, cut = await original(*arguments)
-        return cut.revisions, cut
-
-    patch.setattr(cuts, "_under_reservation", under_reservation)
-
-
 def read_past_shared_increment(patch):
     """Reads ignore the shared lock of increments that are prepared but not yet applied."""
     original = LockTable.may_read

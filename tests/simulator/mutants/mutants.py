@@ -412,7 +412,6 @@ MUTANTS = (
     Mutant(cuts.read_floor_with_pages, "design: reads", profiles.remote_fences, "reads"),
     Mutant(cuts.scan_past_locks, "design: reads", profiles.remote_fences, "reads"),
     Mutant(cuts.skip_history_check, "kvorum 0.8.0", profiles.remote_fences, "reads"),
-    Mutant(cuts.trust_reservation, "design: reads", profiles.remote_fences, "reads"),
     Mutant(
         cuts.scan_without_reservation,
         "design: reads",

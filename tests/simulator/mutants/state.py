@@ -134,8 +134,7 @@ def apply_the_clock_of_the_node(patch: pytest.MonkeyPatch) -> None:
     original = Replica._apply_entry
 
     def apply(self: Replica, entry: Entry, outbox: Outbox) -> int:
-        assert self._now is not None
-        return original(self, replace(entry, stamp=entry.stamp + self._now % 2), outbox)
+        return original(self, replace(entry, stamp=entry.stamp + self.now % 2), outbox)
 
     patch.setattr(Replica, "_apply_entry", apply)
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum import Locked, Unavailable
 from kvorum._archive.state import archived_state
-from kvorum._kv.reservation import HOLD_SECONDS_MIN
+from kvorum._kv.reservation import HOLD_SECONDS_MIN, Reservation
 from kvorum_proto.text.times import from_microseconds
 from tests.archive_model.archiving import archive
 from tests.archive_model.contents import contents_of
@@ -106,6 +106,36 @@ def test_scan_checks_every_changed_partition_for_transactions(plain_group):
         await asyncio.wait(tasks)
 
     run_client(program)
+
+
+def test_scan_that_loses_its_reservation_reads_whole_transactions(monkeypatch):
+    """A leader change loses a reservation. Here, two of every three are released instead."""
+    acquire, numbers = Reservation.acquire, itertools.count(1)
+
+    async def acquire_and_lose(self, hold_seconds, deadline):
+        is_acquired = await acquire(self, hold_seconds, deadline)
+        if next(numbers) % 3:
+            self.release()
+            await asyncio.sleep(0.01)  # the transactions resume
+        return is_acquired
+
+    monkeypatch.setattr(Reservation, "acquire", acquire_and_lose)
+
+    async def program(kv):
+        async def work(seed):
+            chance = random.Random(seed)
+            while True:
+                await pay(kv, chance)
+
+        workers = [asyncio.create_task(work(seed)) for seed in range(6)]
+        for _ in range(30):
+            assert sum([int(item.value) async for item in kv.scan(prefix="bank/")]) == 0
+        for worker in workers:
+            worker.cancel()
+        await asyncio.wait(workers)
+
+    run_client(program)
+    assert next(numbers) > 30, "too few scans needed a reservation"
 
 
 def test_transactions_resume_as_soon_as_a_reader_releases_its_range():
