@@ -55,10 +55,12 @@ class _PackedCall(ABC, Generic[T]):
         """Return the bytes that `key` adds to a pack."""
 
     @abstractmethod
-    async def _send_pack(self, keys: list[bytes], countdown: Countdown) -> Sequence[T]: ...
+    async def _send_pack(self, keys: list[bytes], countdown: Countdown) -> Sequence[T]:
+        """Send `keys` in one txn and return their results, or raise the txn's error."""
 
     @abstractmethod
-    async def _send_singly(self, keys: list[bytes], timeout: float) -> Outcomes[T]: ...
+    async def _send_singly(self, keys: list[bytes], timeout: float) -> Outcomes[T]:
+        """Send a request for each of `keys`, which may be in several partitions."""
 
     async def step(self, keys: list[bytes]) -> Outcomes[T]:
         """Send the distinct `keys` concurrently, and return their outcomes in order."""
