@@ -22,9 +22,9 @@ def release_reentrant_lock_early(patch: pytest.MonkeyPatch) -> None:
     """A reentrant lock that was acquired twice is released by the first exit."""
     original = Lock._release
 
-    async def release(self: Lock, hold: Hold) -> None:
+    async def release(self: Lock, hold: Hold, error: BaseException | None = None) -> object:
         hold.contender.depth = 1
-        await original(self, hold)
+        return await original(self, hold, error)
 
     patch.setattr(Lock, "_release", release)
 
