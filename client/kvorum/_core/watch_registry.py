@@ -44,6 +44,12 @@ READER_BYTES_MAX = 1 << 20
 """The limit on the unread events of one watch, in bytes. A watch that exceeds the limit is paused
 until the application has read most of its events.
 """
+SHARED_BYTES = 8 << 20
+"""`READER_BYTES_MAX` applies only while all watches together have more unread bytes than this.
+
+A pause discards the events in flight. With a small buffer, a node would therefore send most events
+of a long catch-up twice.
+"""
 UNREAD_BYTES_MAX = 64 << 20
 """The limit on the unread events of all open watches of a client, in bytes. While the limit is
 exceeded, each watch that receives another event is paused.
@@ -365,7 +371,8 @@ class WatchRegistry:
             feed.receive(messages)
         finally:
             self._unread_bytes += reader.size_bytes
-        if reader.size_bytes > READER_BYTES_MAX or self._unread_bytes > UNREAD_BYTES_MAX:
+        limit = SHARED_BYTES if reader.size_bytes > READER_BYTES_MAX else UNREAD_BYTES_MAX
+        if self._unread_bytes > limit:
             reader.is_slow = True
             self._drop(reader)
         reader.wake()

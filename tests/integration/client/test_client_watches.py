@@ -13,7 +13,7 @@ import pytest
 
 from kvorum import AsyncClient, Compacted, Event, Unavailable, Watch
 from kvorum._core.subscriptions import Reader
-from kvorum._core.watch_registry import READER_BYTES_MAX
+from kvorum._core.watch_registry import READER_BYTES_MAX, SHARED_BYTES
 from tests.kit.cluster import Cluster, NodeProcess, eventually, free_ports, running_cluster
 
 pytestmark = pytest.mark.timeout(180)
@@ -204,7 +204,7 @@ async def test_one_client_runs_a_thousand_watches(kv: AsyncClient) -> None:
 
 async def test_slow_reader_does_not_block_other_watches(cluster: Cluster, kv: AsyncClient) -> None:
     value = "v" * 100_000
-    count = 6 * READER_BYTES_MAX // len(value)
+    count = (SHARED_BYTES + 5 * READER_BYTES_MAX) // len(value)
     async with kv.watch("big") as slow, kv.watch("big") as fast:
         assert await serving(cluster, slow) is await serving(cluster, fast)
         revisions = []
@@ -214,7 +214,7 @@ async def test_slow_reader_does_not_block_other_watches(cluster: Cluster, kv: As
         reader = slow._reader
         assert reader is not None
         assert reader.is_slow
-        assert reader.size_bytes < 2 * READER_BYTES_MAX
+        assert reader.size_bytes < SHARED_BYTES + READER_BYTES_MAX
         assert [event.revision for event in await read(slow, count)] == revisions
 
 

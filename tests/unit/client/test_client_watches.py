@@ -17,6 +17,7 @@ from kvorum._core.watch_registry import (
     IDLE_STREAM_SECONDS,
     QUIET_SECONDS,
     READER_BYTES_MAX,
+    SHARED_BYTES,
     UNREAD_BYTES_MAX,
 )
 from kvorum._errors import Busy, ClientClosed, Compacted, InvalidRequest, WrongCluster
@@ -372,14 +373,14 @@ def test_slow_reader_blocks_no_others_and_loses_no_events() -> None:
     slow, fast = setup.watch(), setup.watch()
     setup.exchange_frames()
     read: list[int] = []
-    big = "v" * (READER_BYTES_MAX // 8)
+    big = "v" * (SHARED_BYTES // 16)
     for revision in range(2, 42):
         setup.write(event(revision, value=big))
         setup.exchange_frames()
         read += revisions(setup.read(fast))
     assert read == list(range(2, 42))
     assert setup.carriers(slow) == [""], "a stalled reader's watch is suspended"
-    assert slow.size_bytes < 1.3 * READER_BYTES_MAX
+    assert SHARED_BYTES / 2 < slow.size_bytes < 1.1 * SHARED_BYTES
     assert len(setup.nodes["n1:1"].served) == 1
     read.clear()
     while len(read) < 40:
@@ -389,6 +390,16 @@ def test_slow_reader_blocks_no_others_and_loses_no_events() -> None:
         else:
             read.append(taken.revision)
     assert read == list(range(2, 42))
+
+
+def test_slow_readers_share_one_large_buffer() -> None:
+    setup = Setup()
+    readers = [setup.watch() for _ in range(20)]
+    setup.exchange_frames()
+    for revision in range(2, 22):
+        setup.write(event(revision, value="v" * (READER_BYTES_MAX // 8)))
+        setup.exchange_frames()
+    assert all(READER_BYTES_MAX < one.size_bytes < 1.3 * READER_BYTES_MAX for one in readers)
 
 
 def test_waiting_reader_is_woken_by_event_or_end() -> None:
