@@ -17,7 +17,7 @@ from kvorum_proto.wire.queue_keys import DIGITS, NEVER
 T = TypeVar("T")
 R = TypeVar("R")
 
-CHANGED_PAGE_JOBS = 256
+CHANGED_PAGE_JOBS = 500
 
 
 @dataclass(frozen=True)

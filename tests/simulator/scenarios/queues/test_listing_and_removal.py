@@ -51,7 +51,7 @@ def test_listing_and_clearing_span_pages():
 def test_clear_of_a_mixed_queue_leaves_the_keys_that_single_removals_leave(state):
     async def fill(queue):
         generator = random.Random(1)
-        while await queue.size() < CHANGED_PAGE_JOBS + 50:
+        while await queue.size() < 300:  # more than one txn can list
             count = generator.choice([1, 1, 2, 30, 150])
             group = generator.choice([None, None, "a", "b", str(generator.random())])
             delay = 0 if group else generator.choice([0, 999])
@@ -95,6 +95,21 @@ def test_clear_deletes_a_page_of_jobs_in_one_revision():
         ids = await queue.put_many(["job"] * (2 * CHANGED_PAGE_JOBS))
         assert await queue.clear("waiting") == len(ids)
         assert await queue.put("job") == ids[-1] + 3
+
+    run_client(program, partitions=1)
+
+
+def test_clear_of_more_keys_than_a_node_deletes_directly_unblocks_a_group():
+    async def program(kv):
+        queue = kv.queue("q", deliveries_max=1)
+        await queue.put("first", group="g")
+        await queue.put_many(["job"] * (CHANGED_PAGE_JOBS - 1))
+        await queue.put("second", group="g")
+        await asyncio.gather(*(fail(queue) for _ in range(CHANGED_PAGE_JOBS)))
+        assert await queue.clear("failed") == CHANGED_PAGE_JOBS
+        assert await states(queue) == [(b"second", "waiting", 0)]
+        assert await queue.clear() == 1
+        assert await kv.count(prefix=kv._recipes.prefix_of("queue", "q")) == 0
 
     run_client(program, partitions=1)
 
