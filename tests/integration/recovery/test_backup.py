@@ -418,7 +418,7 @@ def test_failed_save_leaves_no_file(tmp_path: Path, capsys: pytest.CaptureFixtur
 def test_save_and_restore_on_a_full_disk_leave_no_file(
     cluster: Cluster, saved: tuple[Path, list[Item], bytes], tmp_path: Path
 ) -> None:
-    """A file size limit simulates a full disk."""
+    """A file size limit simulates a full disk. It would also truncate new bytecode files."""
     program = (
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (200, 200));"
         "from kvorum_cli.main import main; main()"
@@ -429,7 +429,7 @@ def test_save_and_restore_on_a_full_disk_leave_no_file(
     )
     for arguments, code in subcommands:
         done = subprocess.run(
-            [sys.executable, "-c", program, *arguments],
+            [sys.executable, "-B", "-c", program, *arguments],
             capture_output=True,
             text=True,
             check=False,
