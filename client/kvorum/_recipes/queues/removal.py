@@ -10,9 +10,11 @@ from typing import cast
 
 from kvorum._core.results import LEASE_REVOKE
 from kvorum._errors import KvorumError, LimitExceeded, RangeTooLarge
+from kvorum._kv.fencing import Fencing
 from kvorum._operations import Compare, Delete, DeleteRange, Field, RecipeKey, Scan
 from kvorum._recipes.queues.info import JobState
-from kvorum._recipes.queues.repair import CHANGED_PAGE_JOBS, Repair, change_each
+from kvorum._recipes.queues.inspection import Inspection
+from kvorum._recipes.queues.repair import CHANGED_PAGE_JOBS, change_each
 from kvorum._types import DeleteRangeResult, DeleteResult, ScanResult, TxnResult
 from kvorum_proto.command_pb2 import CommandBatch, Range
 from kvorum_proto.wire.queue_keys import DIGITS, NEVER
@@ -21,9 +23,10 @@ Run = list[bytes]
 
 
 @dataclass(frozen=True)
-class Removal(Repair):
+class Removal(Inspection):
     """The removals of one call on a queue."""
 
+    fencing: Fencing | None = None
     state: JobState | None = None
     """The state of the jobs to remove. None matches any."""
 
@@ -93,29 +96,24 @@ class Removal(Repair):
         keys = self.keys
         # The claims are deleted last, so that consumers of release 0.8 never see a job as free.
         deleted = keys.job, keys.delayed, keys.failed, keys.payload, keys.deliveries, keys.held
-        known = [_span(prefix, run) for prefix in (keys.delayed, keys.options)]
-        claims_start, claims_end = _span(keys.held, run)
+        known = keys.delayed, keys.options
         return await self.client.txn(
             when=[
                 *self._is_in_state(run),
-                *(Field("mod_revision", *span) < known_revision + 1 for span in known),
+                *(_field("mod_revision", prefix, run) < known_revision + 1 for prefix in known),
             ],
-            then=[
-                Scan(start=claims_start, end=claims_end, keys_only=True),
-                *deletes,
-                *(DeleteRange(start=start, end=end) for start, end in _spans(deleted, run)),
-            ],
-            otherwise=[Scan(start=start, end=end) for start, end in known],
+            then=[_scan(keys.held, run), *deletes, *(_delete(prefix, run) for prefix in deleted)],
+            otherwise=[_scan(prefix, run) for prefix in known],
             holding=self.fencing,
             timeout=self.timeout,
         )
 
     def _is_in_state(self, run: Run) -> list[Compare]:
         def absent(*prefixes: RecipeKey) -> list[Compare]:
-            return [Field("version", *span) == 0 for span in _spans(prefixes, run)]
+            return [_field("create_revision", prefix, run) == 0 for prefix in prefixes]
 
         keys = self.keys
-        due = Field("value", *_span(keys.delayed, run))
+        due = _field("value", keys.delayed, run)
         match self.state:
             case None:
                 return []
@@ -157,8 +155,22 @@ def _span(prefix: RecipeKey, run: Run) -> tuple[RecipeKey, RecipeKey]:
     return prefix + run[0], prefix + run[-1] + b"\x00"
 
 
-def _spans(prefixes: tuple[RecipeKey, ...], run: Run) -> list[tuple[RecipeKey, RecipeKey]]:
-    return [_span(prefix, run) for prefix in prefixes]
+def _scan(prefix: RecipeKey, run: Run) -> Scan:
+    start, end = _span(prefix, run)
+    return Scan(start=start, end=end)
+
+
+# A single job avoids ranges, because a txn that compares or deletes one needs its own log entry.
+
+
+def _field(name: str, prefix: RecipeKey, run: Run) -> Field:
+    start, end = _span(prefix, run)
+    return Field(name, start, end if len(run) > 1 else None)
+
+
+def _delete(prefix: RecipeKey, run: Run) -> Delete | DeleteRange:
+    start, end = _span(prefix, run)
+    return DeleteRange(start=start, end=end) if len(run) > 1 else Delete(start)
 
 
 def _halves(run: Run) -> tuple[Run, Run]:

@@ -189,6 +189,15 @@ async def test_job_with_a_revoked_lease_stays_in_the_queue(
         assert job.token > tokens[0]
 
 
+async def test_concurrent_removals_share_log_entries(cluster: Cluster, kv: AsyncClient) -> None:
+    queue = kv.queue("removed")
+    ids = await queue.put_many(["job"] * 400)
+    leader = await cluster.leader()
+    before = await cluster.applied(leader)
+    assert await asyncio.gather(*map(queue.remove, ids)) == [True] * len(ids)
+    assert await cluster.applied(leader) - before < len(ids) / 2
+
+
 def test_queue_works_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as kv:
         queue = kv.queue("threads")
