@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from kvorum._blocking_client import Client
-from kvorum._core.results import item_of
 from kvorum._errors import Compacted, LeaseNotFound
 from kvorum._kv.timeline import Timeline
 from kvorum._operations import RESERVED, TO_THE_END, Delete, RecipeKey
@@ -66,17 +65,18 @@ class Rollbacks:
         kv = self.kv._original
         timeline = await Timeline.of(kv._caller, RESERVED, TO_THE_END, None, "rollback")
         ((group, revision),) = (await timeline.now()).items()
+        changes = timeline.changes(group, after=self._revision, keys_only=True)
         try:
-            changes = [change async for change in timeline.changes(group, after=self._revision)]
+            keys = {RecipeKey(change.item.key) async for change in changes}
         except Compacted:
             scans = kv.scan(prefix=RecipeKey(RESERVED)), kv.scan()
             self._items = {item.key: item for scan in scans async for item in scan}
         else:
-            for change in reversed(changes):
-                if change.item.version:
-                    self._items[change.item.key] = item_of(change.item)
+            for key, item in (await kv.get_many(keys)).items():
+                if item is None:
+                    self._items.pop(key, None)
                 else:
-                    self._items.pop(change.item.key, None)
+                    self._items[key] = item
         self._revision = revision
 
     def _lease_ids(self) -> set[int]:
