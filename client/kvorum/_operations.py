@@ -147,6 +147,16 @@ def prefix_end(prefix: bytes) -> bytes:
     return stem[:-1] + bytes((stem[-1] + 1,))
 
 
+def top_folder(key: bytes) -> bytes:
+    """Return `key` up to the first slash after its first byte, or b"" if its first 64 bytes have no
+    such slash.
+
+    >>> top_folder(b"app/a/b"), top_folder(b"/app/a"), top_folder(b"name")
+    (b'app/', b'/app/', b'')
+    """
+    return key[: key.find(b"/", 1, 64) + 1]
+
+
 def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tuple[bytes, bytes]:
     """Convert `start` and `end`, or `prefix`, to the `(key, range_end)` of a request.
 

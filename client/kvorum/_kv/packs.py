@@ -9,7 +9,7 @@ import asyncio
 import itertools
 from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from typing import Generic, TypeAlias, TypeVar
 
@@ -21,7 +21,7 @@ from kvorum._io.countdown import Countdown
 from kvorum._kv.fenced_write import Command, write_key, write_step
 from kvorum._kv.fencing import Fencing
 from kvorum._kv.key_dict import KeyDict
-from kvorum._operations import as_ttl_ms
+from kvorum._operations import as_ttl_ms, top_folder
 from kvorum._types import Duration, Item, PutResult
 from kvorum_proto.command_pb2 import CommandBatch, Put, Query
 
@@ -49,6 +49,10 @@ class _PackedCall(ABC, Generic[T]):
         self._caller = caller
         self._table = table
         self._timeout = caller.seconds(timeout)
+
+    def _kind(self, key: bytes) -> Hashable:
+        """Return a value that is equal for the keys that may share a pack."""
+        return self._table.group_of(key)
 
     @abstractmethod
     def _size(self, key: bytes) -> int:
@@ -80,11 +84,11 @@ class _PackedCall(ABC, Generic[T]):
         return [by_key[key] for key in keys]
 
     def _divide(self, keys: list[bytes]) -> Iterator[list[bytes]]:
-        """Yield lists of keys that share a partition and fit into a pack."""
-        by_group: dict[int, list[bytes]] = defaultdict(list)
+        """Yield lists of keys that are of one kind and fit into a pack."""
+        by_kind: dict[Hashable, list[bytes]] = defaultdict(list)
         for key in keys:
-            by_group[self._table.group_of(key)].append(key)
-        for own in by_group.values():
+            by_kind[self._kind(key)].append(key)
+        for own in by_kind.values():
             pack: list[bytes] = []
             pack_bytes = 0
             for key in own:
@@ -146,6 +150,10 @@ class PackedPuts(_PackedCall[PutResult]):
     async def step(self, keys: list[bytes]) -> Outcomes[PutResult]:
         with nullcontext() if self._fencing is None else self._fencing.before_release():
             return await super().step(keys)
+
+    def _kind(self, key: bytes) -> Hashable:
+        # The history lists and undoes a load by folder, and cannot split a revision.
+        return self._table.group_of(key), top_folder(key)
 
     def _size(self, key: bytes) -> int:
         return len(key) + len(self._values[key])

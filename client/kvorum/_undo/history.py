@@ -11,6 +11,7 @@ from typing import NamedTuple
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
+from kvorum._operations import top_folder
 from kvorum._types import Event, Time
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.kv_pb2 import WatchEvent
@@ -247,10 +248,8 @@ def signature_of(group: int, write: list[HistoryEvent]) -> str:
     is_range_step = kind == "delete" and len(write) > 1 and not first.author.expired
     if kind == "change" or is_range_step or not first.time_us:
         return f"{group}.{first.item.mod_revision}"
-    # Without auth, only the top-level directory distinguishes concurrent writers. The directory
-    # ends at the first slash after the key's first byte. It is empty if the first 64 bytes have no
-    # such slash.
-    directory = first.item.key[: first.item.key.find(b"/", 1, 64) + 1]
+    # Without auth, only the top-level directory distinguishes concurrent writers.
+    directory = top_folder(first.item.key)
     if first.author.expired:  # expiries have no writer
         directory = b""
     return f"{kind}.{first.author.user}.{first.author.expired:d}.{directory.hex()}"

@@ -310,10 +310,10 @@ async def test_forbidden_key_does_not_prevent_the_other_writes_of_put_many(tmp_p
         cluster.client() as root,
         cluster.client_of("nothing") as user,
     ):
-        await root.grant("nothing", prefix="data/", read=True, write=True)
-        keys = [f"data/{number:02}" for number in range(100)]
-        with pytest.raises(PermissionDenied, match="may write the key 'other'"):
-            await user.put_many(dict.fromkeys(["other", *keys], "1"))
+        await root.grant("nothing", prefix="data/0", read=True, write=True)
+        keys = [f"data/{number:03}" for number in range(100)]
+        with pytest.raises(PermissionDenied, match="may write the key 'data/other'"):
+            await user.put_many(dict.fromkeys(["data/other", *keys], "1"))
         items = [
             (item.key.decode(), item.version) async for item in root.scan(start="data/", end="p")
         ]

@@ -68,7 +68,7 @@ def test_key_given_as_str_and_as_bytes_gets_the_last_value_once():
     run_client(program, partitions=1)
 
 
-@pytest.mark.parametrize(("key", "error"), [(b"", InvalidRequest), (b"k" * 9000, LimitExceeded)])
+@pytest.mark.parametrize(("key", "error"), [(b"", InvalidRequest), (b"k/" * 5000, LimitExceeded)])
 def test_invalid_key_does_not_prevent_the_other_writes(key, error):
     async def program(kv):
         with pytest.raises(error):
@@ -175,7 +175,7 @@ def test_dead_partition_does_not_prevent_the_writes_of_a_rejected_pack():
             setup.cluster.links_changed()
             await asyncio.sleep(1)  # the client notices, and so sends nothing to the victim
             with pytest.raises(UnknownOutcome, match="only some"):
-                await kv.put_many({**VALUES, b"{a}" * 3000: b""})
+                await kv.put_many({**VALUES, b"k/{a}" * 2000: b""})
             victim.start()
             setup.cluster.links_changed()
             versions = {item.key: item.version async for item in kv.scan(timeout=30)}
@@ -203,22 +203,36 @@ def test_lost_lock_rejects_packs(is_near):
 
 @pytest.mark.parametrize("crash_after_ms", range(2, 30, 4))
 def test_failover_during_put_many_writes_each_key_once(crash_after_ms):
+    values = {key.removeprefix(b"k/"): value for key, value in VALUES.items()}  # no folder
+
     async def program(process):
         async with process.client(timeout=20) as kv:
-            await kv.put_many(VALUES)
+            await kv.put_many(values)
             (group,) = setup.cluster.key_groups
             leader = next(n for n in setup.cluster.nodes if n.manager.replicas[group].is_leader)
             # The empty key causes the rejection of the first pack.
-            writing = asyncio.create_task(kv.put_many({b"": b"", **VALUES}))
+            writing = asyncio.create_task(kv.put_many({b"": b"", **values}))
             await asyncio.sleep(crash_after_ms / 1000)
             assert not writing.done()
             leader.crash(power_loss=False)
             setup.cluster.links_changed()
             with pytest.raises(InvalidRequest, match="empty"):
                 await writing
-            assert [item.version async for item in kv.scan()] == [2] * len(VALUES)
+            assert [item.version async for item in kv.scan()] == [2] * len(values)
             leader.start()
             setup.cluster.links_changed()
 
     with quiet_cluster(nodes=3, config=Config(), delay_min=5 * MILLISECOND) as setup:
         setup.enter(program).start()
+
+
+def test_history_lists_a_load_of_several_folders_by_folder():
+    folders = [b"app/", b"billing/", b"cache/"]
+
+    async def program(kv):
+        keys = [folder + b"%d" % number for number in range(150) for folder in folders]
+        await kv.put_many(dict.fromkeys(keys, "value"))
+        listed = [(bulk.prefix, bulk.key_count) async for bulk in kv.folded_history(prefix="")]
+        assert sorted(listed) == [(folder, 150) for folder in folders]
+
+    run_client(program, partitions=1)
