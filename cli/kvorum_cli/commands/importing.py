@@ -307,8 +307,8 @@ class Writer:
         ttls = {entry.key: entry.ttl for entry in entries if entry.ttl}
         errors = await put_each(client, values, ttls, self._holding)
         self.written += len(values) - len(errors)
-        for key, error in errors.items():
-            raise _naming_key(key, error)
+        if errors:
+            raise _naming_key(*next(iter(errors.items())))
 
     async def _put_leased(self, client: AsyncClient, entry: FileEntry) -> None:
         lease = self._leases[entry.lease]
