@@ -125,8 +125,10 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
         groups = _partitions(sorted(unavailable)) or "the cluster"
         return FaultTolerance(None, f"writes to {groups} are unavailable")
     failures = min(spares)
+    if not failures:
+        return FaultTolerance(0, "one more node failure can stop writes")
     noun = "failure" if failures == 1 else "failures"
-    return FaultTolerance(failures, f"the data survives {failures} more node {noun}")
+    return FaultTolerance(failures, f"the cluster tolerates {failures} more node {noun}")
 
 
 fault_tolerance_of.__module__ = "kvorum"

@@ -104,10 +104,10 @@ async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
         await expect(keys).not_to_contain_text("just written")
         await page.get_by_role("link", name="Cluster").click()
 
-        await expect(page.locator("#tolerance")).to_contain_text("survives 1 more node failure.")
+        await expect(page.locator("#tolerance")).to_contain_text("tolerates 1 more node failure.")
         await expect(page.locator("#tolerance")).to_contain_text("Undo reaches back to 20")
         third.kill()
-        await expect(page.locator("#tolerance")).to_contain_text("survives 0 more")
+        await expect(page.locator("#tolerance")).to_contain_text("failure can stop writes")
         problems = page.locator("#problems")
         await expect(problems).to_contain_text("n3 does not answer")
         await expect(problems).to_contain_text("one more failure stops writes")

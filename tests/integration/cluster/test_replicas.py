@@ -18,6 +18,9 @@ pytestmark = pytest.mark.slow
 
 def expect_tolerance(kvorum: Shell, nodes: Sequence[Node], failures: int) -> None:
     """Wait until the status, and the dashboard and metrics of `nodes`, all report `failures`."""
+    text = (
+        f"tolerates {failures} more node" if failures else "one more node failure can stop writes"
+    )
 
     async def is_reported() -> bool:
         async with aiohttp.ClientSession() as http:
@@ -27,7 +30,7 @@ def expect_tolerance(kvorum: Shell, nodes: Sequence[Node], failures: int) -> Non
         return (
             min(map(float, spare), default=None) == failures
             and overview["fault_tolerance"]["failures"] == failures
-            and f"survives {failures} more node" in await asyncio.to_thread(kvorum, "status")
+            and text in await asyncio.to_thread(kvorum, "status")
         )
 
     asyncio.run(eventually(is_reported, f"{failures} tolerated failures are reported"))
