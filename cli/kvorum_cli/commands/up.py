@@ -75,6 +75,11 @@ NODES_MAX = 15
     default=None,
     help="Enable or disable TLS, also for later starts. Certificates are created automatically.",
 )
+@click.option(
+    "--dashboard-editing",
+    type=click.Choice(("on", "off")),
+    help="Whether the dashboard can write keys, also on later starts. [off]",
+)
 def up(
     nodes: int | None,
     data: Path,
@@ -86,6 +91,7 @@ def up(
     write_quorum: int | None,
     dns: bool,
     tls: bool | None,
+    dashboard_editing: str | None,
 ) -> None:
     """If --data already contains a cluster, it restarts with its original settings and the highest
     feature level, unless KVORUM_INITIAL_LEVEL is lower. Node options are read from the environment:
@@ -106,6 +112,7 @@ def up(
         write_quorum=write_quorum,
         dns=dns,
         tls=tls,
+        dashboard_editing=dashboard_editing,
     )
     with lock_directory(data) as directory_lock:
         cluster = LocalCluster.prepare(data, wanted)

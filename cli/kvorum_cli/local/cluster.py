@@ -87,6 +87,8 @@ class Manifest:
     These are the nodes that were dropped in a recovery from quorum loss, and the initial members
     that were removed later.
     """
+    dashboard_editing: str = ""
+    """The server option, "on" or "off". If it is empty, the nodes read it from the environment."""
 
     @property
     def initial_cluster(self) -> str:
@@ -144,6 +146,7 @@ class ClusterOptions:
     write_quorum: int | None = None
     dns: bool = False
     tls: bool | None = None
+    dashboard_editing: str | None = None
 
     def manifest(self) -> Manifest:
         """Return the manifest of a new cluster. Raise Stop if the options are invalid."""
@@ -234,8 +237,14 @@ class LocalCluster:
         else:
             wanted.check(manifest, directory)
         if wanted.tls is not None and wanted.tls != manifest.tls:
-            cls(directory, manifest)._require_stopped("with" if wanted.tls else "without")
+            cls(directory, manifest)._require_stopped(
+                "TLS", "with TLS" if wanted.tls else "without TLS"
+            )
             manifest = dataclasses.replace(manifest, tls=wanted.tls)
+        if (editing := wanted.dashboard_editing) and editing != manifest.dashboard_editing:
+            option = f"with --dashboard-editing {editing}"
+            cls(directory, manifest)._require_stopped("editing", option)
+            manifest = dataclasses.replace(manifest, dashboard_editing=editing)
         return cls(directory, manifest.with_dns() if wanted.dns else manifest)
 
     @classmethod
@@ -248,12 +257,12 @@ class LocalCluster:
             )
         return cls(directory, manifest)
 
-    def _require_stopped(self, action: str) -> None:
+    def _require_stopped(self, feature: str, how: str) -> None:
         if self.running():
             raise Stop(
                 Exit.REFUSED,
-                f"cannot turn TLS on or off while the cluster in {self.directory} is running: stop "
-                f"it with 'kvorum down{self.data_option}', then start it {action} TLS",
+                f"cannot turn {feature} on or off while the cluster in {self.directory} is running: "
+                f"stop it with 'kvorum down{self.data_option}', then start it {how}",
             )
 
     @property
@@ -473,6 +482,8 @@ class LocalCluster:
         start += self._identifying_arguments(node)
         if self.manifest.dns:
             start += ["--dns-listen", node.dns_address]
+        if self.manifest.dashboard_editing:
+            start += ["--dashboard-editing", self.manifest.dashboard_editing]
         if self.manifest.tls:
             from kvorum_cli.local.credentials import files_of_node
 
@@ -547,6 +558,7 @@ def load_manifest(directory: Path) -> Manifest | None:
             bool(content.get("dns", False)),
             bool(content.get("tls", False)),
             tuple(map(_node_of, content.get("lost", []))),
+            str(content.get("dashboard_editing", "")),
         )
     except FileNotFoundError:
         return None

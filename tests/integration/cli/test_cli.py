@@ -14,6 +14,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -215,7 +216,7 @@ def test_up_is_rejected_while_running_and_keeps_data_after_down(
     (port,) = free_ports(1)
     monkeypatch.setenv("KVORUM_ENDPOINTS", f"127.0.0.1:{port}")
     data = ["--data", str(tmp_path / "data")]
-    first = up(tmp_path / "data", "--nodes", "1", "--base-port", str(port))
+    first = up(tmp_path / "data", "--nodes=1", f"--base-port={port}", "--dashboard-editing", "on")
     assert first.returncode == 0, first.stderr
     assert "try it from a second shell: export KVORUM_ENDPOINTS=" in first.stdout
     try:
@@ -225,6 +226,7 @@ def test_up_is_rejected_while_running_and_keeps_data_after_down(
         assert again.stderr.startswith(
             f"kvorum: the cluster in {tmp_path}/data is already running: n1 (pid"
         )
+        assert "cannot turn editing" in up(tmp_path / "data", "--dashboard-editing", "off").stderr
         other = up(tmp_path / "other", "--nodes", "1", "--base-port", str(port))
         assert other.returncode == 5
         assert f"cannot listen on 127.0.0.1:{port}" in other.stderr
@@ -239,6 +241,9 @@ def test_up_is_rejected_while_running_and_keeps_data_after_down(
         capsys.readouterr()
         assert run(["get", "greeting"]) == 0
         assert capsys.readouterr().out == "hello\n"
+        edit = Request(f"http://127.0.0.1:{port}/api/key?key_base64=aw==&revision=0", method="PUT")
+        with urlopen(edit) as response:
+            assert response.status == 200
     finally:
         assert run(["down", *data]) == 0
 

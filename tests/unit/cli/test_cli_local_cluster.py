@@ -9,6 +9,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -303,6 +304,16 @@ def test_consensus_settings_are_persisted(tmp_path: Path) -> None:
     assert load_manifest(tmp_path) == manifest
     command = cluster.command_of(manifest.nodes[0])
     assert command[-4:] == ["--consensus", "paxos", "--write-quorum", "2"]
+
+
+def test_dashboard_editing_is_persisted_until_it_is_changed(tmp_path: Path) -> None:
+    for given, passed in ((None, []), ("on", ["on"]), (None, ["on"]), ("off", ["off"])):
+        cluster = LocalCluster.prepare(tmp_path, ClusterOptions(dashboard_editing=given))
+        cluster.record()
+        (tmp_path / "n1").mkdir(exist_ok=True)
+        for node in cluster.manifest.grown(4).nodes:
+            words = pairwise(cluster.command_of(node))
+            assert [value for name, value in words if name == "--dashboard-editing"] == passed
 
 
 def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
