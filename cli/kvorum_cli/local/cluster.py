@@ -261,8 +261,8 @@ class LocalCluster:
         if self.running():
             raise Stop(
                 Exit.REFUSED,
-                f"cannot turn {feature} on or off while the cluster in {self.directory} is running: "
-                f"stop it with 'kvorum down{self.data_option}', then start it {how}",
+                f"cannot turn {feature} on or off while the cluster in {self.directory} is "
+                f"running: stop it with 'kvorum down{self.data_option}', then start it {how}",
             )
 
     @property
