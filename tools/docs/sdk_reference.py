@@ -9,7 +9,7 @@ import functools
 import inspect
 import re
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,6 +38,25 @@ PAGES = {
     "administration": ("Administration", ""),
 }
 """Each page's title and pattern. A definition is on the first page that matches `module:name`."""
+
+COMMON_ARGUMENTS = {
+    "timeout: The deadline in seconds. Defaults to the client's `timeout`.",
+    "holding: Write only while this lock or job is held, as in `put`.",
+    "holding: Write only while this lock or job is held, as in `AsyncClient.put`.",
+    "max_staleness: Allow any replica that is at most this many seconds behind to respond; 0 "
+    "allows any lag. By default the read is linearizable.",
+    "max_staleness: Let any replica respond, as in `AsyncClient.get`.",
+    "prefix: Select the keys with this prefix, instead of `start` and `end`.",
+    "start: The first key of the range. Defaults to the start of the key space.",
+    "end: The end of the range (exclusive). Defaults to the end of the key space.",
+    "first: The positional form of `start`, which requires `end`.",
+    "cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by the "
+    "blocking `Client`.",
+}
+"""The descriptions that the pages omit, because docs/reference/sdk.md has them once."""
+
+DO_NOT_CONSTRUCT = re.compile(r";\s+(users\s+)?do\s+not\s+construct\s+it(\s+directly)?(?=\.)")
+"""A clause of many docstrings, which docs/reference/sdk.md also states once."""
 
 
 class Definition(NamedTuple):
@@ -134,27 +153,51 @@ def _code(text: str, language: str = "python") -> str:
     return f"```{language}\n{textwrap.dedent(text).strip()}\n```"
 
 
-def markdown(docstring: str) -> str:
-    """Convert a Google-style docstring to Markdown."""
+def _list(title: str, body: str, fields: Mapping[str, str]) -> str:
+    """Convert the items of a section such as "Args" to a list, without the common arguments."""
+    items = []
+    for item in re.split(r"\n(?=\S)", body):
+        if " ".join(item.split()) not in COMMON_ARGUMENTS:
+            name, _, description = item.partition(":")
+            items.append(f"- `{fields.get(name, name)}`:{description}\n")
+    return f"**{title}:**\n\n{''.join(items)}\n" if items else ""
+
+
+def markdown(docstring: str, fields: Mapping[str, str] | None = None) -> str:
+    """Convert a Google-style docstring to Markdown.
+
+    `fields` maps the names of attributes to their declarations, which are shown instead.
+    """
 
     def section(match: re.Match[str]) -> str:
         title, colons, body = match[1], match[2], textwrap.dedent(match[3]).strip()
         if title == "Example":
             return f"{_code(body)}\n\n"
         if title in ("Args", "Raises", "Attributes"):
-            items = re.sub(r"^(\S[^:\n]*):", r"- `\1`:", body, flags=re.MULTILINE)
-            return f"**{title}:**\n\n{items}\n\n"
+            return _list(title, body, fields or {})
         if title in ("Returns", "Yields"):
             return f"**{title}:** {body}\n\n"
         return f"{title}:\n\n{_code(body, 'text')}\n\n" if colons == "::" else match[0]
 
+    docstring = DO_NOT_CONSTRUCT.sub("", docstring)
     text = re.sub(r"(?m)^(\S.*?)(::?)\n\n?( {4}.*\n(?: {4}.*\n|\n)*)", section, f"{docstring}\n")
     return re.sub(r"(?m)^>>> (?:.+\n)+", lambda run: _code(run[0], "pycon") + "\n", text).strip()
+
+
+def _fields(owner: Definition) -> dict[str, str]:
+    """Return the declarations of the public fields of a class that have no entry of their own."""
+    assert isinstance(owner.node, ast.ClassDef)
+    return {
+        member.name: ast.unparse(member.node).partition(" = field(")[0]
+        for member in _definitions(owner.module, owner.node.body)
+        if isinstance(member.node, ast.AnnAssign) and not member.docstring and member.name[0] != "_"
+    }
 
 
 def _entry(title: str, definition: Definition, level: str = "##") -> Iterator[str]:
     yield f"{level} `{title}`"
     node = definition.node
+    fields: dict[str, str] = {}
     if isinstance(node, ast.ClassDef):
         constructor = _members(definition).get("__init__")
         if constructor and "Args:" in definition.docstring + constructor.docstring:
@@ -169,17 +212,20 @@ def _entry(title: str, definition: Definition, level: str = "##") -> Iterator[st
                 if name.endswith("Error") or name in _exports("kvorum")
             ]
             yield f"Subclass of `{'`, `'.join(bases)}`." if bases else ""
-            # A field with a docstring has its own entry.
-            fields = [
-                ast.unparse(member.node)
-                for member in _definitions(definition.module, node.body)
-                if isinstance(member.node, ast.AnnAssign) and not member.docstring
-            ]
-            fields = [field.partition(" = field(")[0] for field in fields if field[0] != "_"]
-            yield _code("\n".join(fields)) if fields else ""
+            fields = _fields(definition)
+            described = re.findall(r"(?m)^ {4}(\w+): ", definition.docstring)
+            others = [field for name, field in fields.items() if name not in described]
+            yield _code("\n".join(others)) if others else ""
     elif definition.name != "__version__":
         yield _code(_signature(node))
-    yield markdown(definition.docstring)
+    yield markdown(definition.docstring, fields)
+
+
+def _twin(definition: Definition) -> str:
+    """Name a blocking class, and add what its docstring has besides its summary and its origin."""
+    details = markdown(definition.docstring).partition("\n\n")[2]
+    details = re.sub(r"^Created by .*?\.(\s|$)", "", details, flags=re.DOTALL)
+    return f"The blocking version is `{definition.name}`.\n{details.strip()}".strip()
 
 
 def _entries() -> Iterator[tuple[Definition, str, list[str]]]:
@@ -195,11 +241,11 @@ def _entries() -> Iterator[tuple[Definition, str, list[str]]]:
         if name in twins:
             continue
         blocks = list(_entry(name, definition))
+        if (twin := f"Blocking{name}") in twins:
+            blocks.append(_twin(exports[twin]))
         for member in () if name in ("Client", "AsyncClient") else _listed_members(definition):
             if member.docstring and not member.name.startswith("_"):
                 blocks += _entry(f"{name}.{member.name}", member, "###")
-        if (twin := f"Blocking{name}") in twins:
-            blocks += [f"### `{twin}`", markdown(exports[twin].docstring)]
         yield definition, name, blocks
 
 
@@ -215,7 +261,11 @@ def pages() -> dict[str, str]:
         body = "\n\n".join(block for entry in entries.values() for block in entry if block)
         introduction = "Part of the [SDK reference](../sdk.md)."
         if "async def" in body or "await " in body:
-            introduction += " With `Client`, omit `await` and `async`."
+            introduction += (
+                " With `Client`, omit `await` and `async`.\n"
+                "[Common arguments](../sdk.md#common-arguments), such as `timeout`, "
+                "are not repeated here."
+            )
         blocks = [
             f"# {PAGES[page][0]}",
             "<!-- Generated from the docstrings by `make fix`. -->",

@@ -78,8 +78,15 @@ def test_sdk_reference_matches_docstrings() -> None:
 def test_sdk_reference_has_every_export_and_client_method() -> None:
     text = "".join(sdk_reference.pages().values())
     methods = [f"kv.{name}" for name in dir(kvorum.Client) if not name.startswith("_")]
-    assert [name for name in (*kvorum.__all__, *methods) if f"## `{name}`\n" not in text] == []
+    listed = re.findall(r"^(?:## |The blocking version is )`(.+?)`", text, re.MULTILINE)
+    assert sorted({*kvorum.__all__, *methods} - set(listed)) == []
     assert re.findall(r"^(?:Args|Attributes|Example|Raises|Returns):+$", text, re.M) == []
+
+
+def test_arguments_that_the_sdk_pages_omit_are_described_once() -> None:
+    section = read("docs/reference/sdk.md").partition("## Common arguments")[2]
+    described = re.findall(r"`(\w+)`", " ".join(re.findall(r"^\| (.*?) \|", section, re.MULTILINE)))
+    assert set(described) == {text.partition(":")[0] for text in sdk_reference.COMMON_ARGUMENTS}
 
 
 def test_write_quorum_table_matches_code() -> None:
