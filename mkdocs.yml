@@ -26,12 +26,10 @@ markdown_extensions:
 plugins:
   - search
 
-# Released programs and alert rules link to this page.
-not_in_nav: operate/backup-and-repair.md
-
 nav:
   - Home: index.md
   - Guide:
+      - guide/install.md
       - guide/tutorial.md
       - guide/data-model.md
       - guide/client.md

@@ -43,6 +43,7 @@ PAGES = (
     "docs/guide/values.md",
     "docs/reference/errors.md",
     "docs/reference/locks.md",
+    "docs/reference/recipes.md",
     "docs/reference/transactions.md",
 )
 """Documents whose Python blocks run as examples, with the default endpoints replaced.

@@ -18,6 +18,7 @@ ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs/reference/cli.md"
 GENERATED = re.compile(r"(<!-- help: ([a-z -]+) -->\n).*?(<!-- end of help -->)", re.DOTALL)
 GLOBAL_OPTIONS = re.compile(r"\nGlobal options:\n(?:  .*\n)+")
+HOLDING = re.compile(r"(?m)^(  --holding / --no-holding +).*\n(?: {3,}.*\n)*")
 WIDTH = 100
 
 
@@ -26,10 +27,12 @@ def read_page() -> str:
 
 
 def help_text(path: str) -> str:
-    """Return the help of a command. Only the help of ``kvorum`` keeps the global options."""
+    """Return the help of a command, without the text that the page has under an earlier one."""
     command = dict(commands(), kvorum=cli)[path]
     context = click.Context(command, info_name=path, terminal_width=WIDTH, help_option_names=[])
     text = command.get_help(context) + "\n"
+    if path != "kvorum put":
+        text = HOLDING.sub(r"\1As for 'kvorum put'.\n", text)
     return text if command is cli else GLOBAL_OPTIONS.sub("", text)
 
 

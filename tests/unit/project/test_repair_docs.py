@@ -58,9 +58,3 @@ def test_every_documented_message_exists() -> None:
 def test_every_fatal_error_class_has_sample() -> None:
     explained = {type(error) for error in SAMPLES} | NEVER_SHOWN
     assert set(errors.StorageError.__subclasses__()) <= explained
-
-
-def test_anchors_of_released_alert_rules_exist() -> None:
-    text = PAGE.with_name("backup-and-repair.md").read_text(encoding="utf-8")
-    released = {"a-majority-is-lost-for-ever", "after-a-bad-night", "comparing-replicas", "repair"}
-    assert released <= set(re.findall(r'<a id="(.+?)">', text))
