@@ -1,6 +1,7 @@
-"""The result type of requests for many keys."""
+"""Mappings whose keys are `bytes`, and whose lookups also accept `str`."""
 
-from typing import Any, TypeVar, overload
+from collections.abc import Container, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from kvorum._types import Bytes
 
@@ -8,7 +9,30 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
-class KeyDict(dict[bytes, V]):
+if TYPE_CHECKING:
+
+    class _KeyContainer(Container[Bytes]):
+        """As the first base class, makes `mypy --strict` accept `"a" in mapping`."""
+
+else:
+
+    class _KeyContainer:
+        """Not a `Container`, whose abstract `__contains__` would hide that of `dict`."""
+
+
+class KeyMapping(_KeyContainer, Mapping[bytes, V]):
+    """The base class of views. Subclasses implement a `__getitem__` that accepts `str`."""
+
+    if TYPE_CHECKING:
+
+        @overload
+        def get(self, key: Bytes, default: None = None, /) -> V | None: ...
+        @overload
+        def get(self, key: Bytes, default: V | D, /) -> V | D: ...
+        def get(self, key: Bytes, default: Any = None, /) -> Any: ...
+
+
+class KeyDict(_KeyContainer, dict[bytes, V]):
     """A dict with `bytes` keys. Lookups also accept `str`, so `d["a"]` is the same as `d[b"a"]`.
 
     Returned by `AsyncClient.get_many` and `AsyncClient.put_many`; do not construct it directly.

@@ -11,7 +11,6 @@ from collections.abc import (
     ItemsView,
     Iterator,
     KeysView,
-    Mapping,
     ValuesView,
 )
 from functools import partial
@@ -29,6 +28,7 @@ from kvorum._errors import (
     Unavailable,
 )
 from kvorum._io.caller import Caller
+from kvorum._kv.key_dict import KeyMapping
 from kvorum._kv.reading import as_staleness_ms
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.watch import Watch
@@ -42,7 +42,7 @@ RELOAD_PAUSE_SECONDS = 0.5
 """The delay between attempts to reload the range."""
 
 
-class View(Mapping[bytes, Item]):
+class View(KeyMapping[Item]):
     """A read-only mapping from keys to items that is kept in memory and up to date.
 
     Created by `AsyncClient.view`; do not construct it directly. Entering it with `async with` loads
@@ -307,7 +307,7 @@ class KeyWithItem(bytes):
     item: Item
 
 
-class BlockingView(Reopening[View], Mapping[bytes, Item]):
+class BlockingView(Reopening[View], KeyMapping[Item]):
     """Blocking version of `View`, with the same methods and properties.
 
     Created by the methods of `Client` and its objects; do not construct it directly.

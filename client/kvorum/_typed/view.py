@@ -1,10 +1,11 @@
 """`TypedView`: an automatically updated local cache of a key range, with decoded values."""
 
-from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, ValuesView
 from types import TracebackType
 from typing import Self, TypeVar
 
 from kvorum._blocking import Reopening, attribute, blocking, iterating
+from kvorum._kv.key_dict import KeyMapping
 from kvorum._recipes.view import BlockingView, KeyWithItem, View
 from kvorum._typed.values import Codec, TypedItem
 from kvorum._types import Bytes, Duration, Item
@@ -12,7 +13,7 @@ from kvorum._types import Bytes, Duration, Item
 T = TypeVar("T")
 
 
-class TypedView(Mapping[bytes, TypedItem[T]]):
+class TypedView(KeyMapping[TypedItem[T]]):
     """A `View` that maps each key to a `TypedItem`, whose value is decoded by a codec.
 
     Created by `TypedClient.view`; do not construct it directly. Decoded values are cached, so
@@ -116,7 +117,7 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
         return self._view.changes()
 
 
-class BlockingTypedView(Reopening[TypedView[T]], Mapping[bytes, TypedItem[T]]):
+class BlockingTypedView(Reopening[TypedView[T]], KeyMapping[TypedItem[T]]):
     """Blocking version of `TypedView`, with the same methods and properties.
 
     Created by `BlockingTypedClient.view`; do not construct it directly. The view can change while a

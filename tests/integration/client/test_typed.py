@@ -75,8 +75,36 @@ def test_blocking_client_has_the_same_behavior(cluster):
 
 
 PROGRAM = """
+from collections.abc import Mapping
 from typing import assert_type
-from kvorum import TEXT, AsyncClient, Client, TypedItem
+from kvorum import TEXT, AsyncClient, Client, Item, PutResult, TypedItem
+
+async def views_accept_str_keys(kv: Client, async_kv: AsyncClient) -> Mapping[bytes, Item]:
+    with kv.view(prefix="a") as view, kv.typed(TEXT).view(prefix="a") as texts:
+        assert "a" in view and b"a" in view and "a" in texts
+        assert_type(view.get("a"), Item | None)
+        assert_type(view.get(b"a", 1), Item | int)
+        assert_type(texts.get("a"), TypedItem[str] | None)
+        assert_type(list(view), list[bytes])
+        assert 1 in view  # type: ignore[comparison-overlap]
+        view.get(1)  # type: ignore[call-overload]
+    async with async_kv.view("a") as items, async_kv.typed(TEXT).view("a") as typed:
+        assert "a" in items and "a" in typed
+        assert_type(items["a"], Item)
+        assert_type(items.get("a"), Item | None)
+        assert_type(typed.get("a"), TypedItem[str] | None)
+        return items
+
+async def bulk_calls_accept_str_keys(kv: Client, async_kv: AsyncClient, key: str | bytes) -> None:
+    items, names = kv.get_many(["a", b"b"]), {"a": "1"}
+    assert "a" in items and "a" in await async_kv.typed(TEXT).get_many(names)
+    assert_type(items.get("a"), Item | None)
+    assert_type(kv.put_many(names)["a"], PutResult)
+    kv.put_many({"a": "1", "b": b"2"})
+    kv.put_many({b"a": "1"})
+    kv.put_many({key: "1"})
+    await async_kv.put_many({"a": "1", "b": b"2"})
+    kv.put_many({1: "1"})  # type: ignore[type-var]
 
 async def with_asyncio(kv: AsyncClient) -> None:
     assert_type(await kv.typed(TEXT).get("a"), TypedItem[str] | None)
