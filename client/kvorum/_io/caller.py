@@ -8,7 +8,7 @@ acknowledges the result, which is then discarded.
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NoReturn, TypeAlias, TypeVar, cast
 
 from kvorum._core.call import CommandCall, QueryCall, Request
@@ -348,12 +348,11 @@ class Caller:
         return results_of_queries(outcomes)
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Start a query for each of `subjects`, in steps of `STEP_CALLS_MAX`, and return the
-        results in order. If a step fails, raise its first error, and start no further step.
+        """Start a query for each of `subjects`, in `steps`, and return the results in order.
+        If a step fails, raise its first error, and start no further step.
         """
         results: list[T] = []
-        for first in range(0, len(subjects), STEP_CALLS_MAX):
-            step = subjects[first : first + STEP_CALLS_MAX]
+        for step in steps(subjects):
             self.dispatcher.pending.check_capacity(len(step))
             results += await self.finish_all([start(subject) for subject in step])
         return results
@@ -387,6 +386,12 @@ class Caller:
             table, timeout = await self.connect(decoder.arm, timeout)
         route = self.dispatcher.route(table.group_of(key))
         return await self.finish(self.start_command(route, batch, decoder, timeout))
+
+
+def steps(subjects: Sequence[K]) -> Iterator[list[K]]:
+    """Divide the `subjects` of a bulk call into steps of at most `STEP_CALLS_MAX`."""
+    for first in range(0, len(subjects), STEP_CALLS_MAX):
+        yield list(subjects[first : first + STEP_CALLS_MAX])
 
 
 def results_of(request: str, outcomes: list[T | BaseException], *, has_written: bool) -> list[T]:

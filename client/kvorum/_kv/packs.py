@@ -16,7 +16,7 @@ from typing import Generic, TypeAlias, TypeVar
 from kvorum._core.results import GET, GETS, PUT, PUTS
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import InvalidRequest, KvorumError, Locked, PermissionDenied
-from kvorum._io.caller import STEP_CALLS_MAX, Caller, results_of, results_of_queries
+from kvorum._io.caller import Caller, results_of, results_of_queries, steps
 from kvorum._io.countdown import Countdown
 from kvorum._kv.fenced_write import Command, write_key, write_step
 from kvorum._kv.fencing import Fencing
@@ -141,7 +141,7 @@ class PackedPuts(_PackedCall[PutResult]):
     async def results(self) -> KeyDict[PutResult]:
         """Store all values, with the steps and errors of `write_each`."""
         results: KeyDict[PutResult] = KeyDict()
-        for keys in _steps(list(self._values)):
+        for keys in steps(list(self._values)):
             outcomes = await self.step(keys)
             step_results = results_of("put", outcomes, has_written=bool(results))
             results.update(zip(keys, step_results, strict=True))
@@ -213,7 +213,7 @@ class PackedGets(_PackedCall[Item | None]):
     async def results(self, all_keys: list[bytes]) -> KeyDict[Item | None]:
         """Read the distinct `all_keys`, with the steps and errors of `Caller.finish_each`."""
         results: KeyDict[Item | None] = KeyDict()
-        for keys in _steps(all_keys):
+        for keys in steps(all_keys):
             results.update(zip(keys, results_of_queries(await self.step(keys)), strict=True))
         return results
 
@@ -241,8 +241,3 @@ class PackedGets(_PackedCall[Item | None]):
         query = Query()
         query.CopyFrom(self._template)
         return query
-
-
-def _steps(keys: list[bytes]) -> Iterator[list[bytes]]:
-    for first in range(0, len(keys), STEP_CALLS_MAX):
-        yield keys[first : first + STEP_CALLS_MAX]

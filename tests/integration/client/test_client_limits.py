@@ -151,7 +151,7 @@ async def test_bulk_methods_accept_more_keys_than_the_pending_limit(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pending, "PENDING_CALLS_MAX", 100)
-    monkeypatch.setattr("kvorum._kv.packs.STEP_CALLS_MAX", 100)
+    monkeypatch.setattr("kvorum._io.caller.STEP_CALLS_MAX", 100)
     monkeypatch.setattr("kvorum._recipes.queues.adding.ADDED_JOBS_MAX", 100)
     items = {f"step/{number:03}".encode(): b"%d" % number for number in range(250)}
 

@@ -206,7 +206,7 @@ def test_write_that_a_release_overtakes_is_applied_once(partitions, is_near, nam
 
 
 def test_partly_applied_put_many_does_not_claim_that_nothing_was_written(monkeypatch):
-    monkeypatch.setattr("kvorum._kv.packs.STEP_CALLS_MAX", 10)
+    monkeypatch.setattr("kvorum._io.caller.STEP_CALLS_MAX", 10)
 
     async def program(kv):
         with contextlib.suppress(LockLost):
