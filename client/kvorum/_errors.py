@@ -28,6 +28,12 @@ class KvorumError(Exception):
     Errors and results can be pickled, so a `multiprocessing` worker can return them.
     """
 
+    is_temporary: bool = False
+    """Whether an outage or contention caused the error, so that the operation can succeed if it is
+    restarted later, with any lock acquired again. This includes `UnknownOutcome`, so it does not
+    mean that a write is safe to repeat.
+    """
+
     _code: wire.ErrorCode = wire.UNSPECIFIED
     """The error code that the node returned, for gateways that forward it."""
     _rule = ""
@@ -47,6 +53,8 @@ class Unavailable(KvorumError):
     A call that makes several writes, such as `put_many` or `delete_range`, may have applied some of
     them if it raises `Busy`, `ClusterFrozen` or `DiskFull`.
     """
+
+    is_temporary = True
 
 
 class Busy(Unavailable):
@@ -84,6 +92,8 @@ class PermissionDenied(KvorumError):
 class DeadlineExceeded(KvorumError, TimeoutError):
     """The deadline passed before a response arrived. The request was not applied."""
 
+    is_temporary = True
+
 
 class UnknownOutcome(KvorumError):
     """A write was sent but not confirmed, so it may have been applied, or may be applied later.
@@ -95,6 +105,8 @@ class UnknownOutcome(KvorumError):
         transaction: The id to pass to `AsyncClient.transaction_outcome`, or None if the write was
             not a transaction.
     """
+
+    is_temporary = True
 
     def __init__(self, *arguments: object, transaction: str | None = None) -> None:
         super().__init__(*arguments)
@@ -108,6 +120,8 @@ class Conflict(KvorumError):
         current: The current item. None if the key is absent, and always for a transaction or a
             revert.
     """
+
+    is_temporary = True
 
     def __init__(self, message: str, current: Item | None) -> None:
         super().__init__(message)
@@ -125,6 +139,8 @@ class RevertConflict(Conflict):
     Attributes:
         keys: The changed keys.
     """
+
+    is_temporary = False
 
     def __init__(self, message: str, keys: tuple[bytes, ...] = ()) -> None:
         super().__init__(message, None)
@@ -186,6 +202,8 @@ class WrongGroup(InvalidRequest):
     The client then tries other nodes, so a call normally raises `Unavailable` instead.
     """
 
+    is_temporary = True
+
 
 class DecodeError(KvorumError, ValueError):
     """A stored value cannot be decoded as text, as JSON or by a `Codec`.
@@ -245,6 +263,8 @@ class LeaseLost(KvorumError):
     The cluster deletes the lease's keys.
     """
 
+    is_temporary = True
+
 
 class LockLost(LeaseLost):
     """A lock, permit or leadership was lost while it was held. Another client may hold it now."""
@@ -252,6 +272,8 @@ class LockLost(LeaseLost):
 
 class Locked(KvorumError):
     """The call timed out while waiting for a lock, or for a key that a transaction has locked."""
+
+    is_temporary = True
 
     _has_yielded = False
     """Whether the leader rejected the request in favor of others in its lock queue."""
@@ -262,9 +284,13 @@ class Locked(KvorumError):
 class TransactionAborted(KvorumError):
     """A transaction timed out before it could commit. Nothing was written."""
 
+    is_temporary = True
+
 
 class StaleToken(KvorumError):
     """A resource has seen a newer fencing token, so the caller no longer holds the lock."""
+
+    is_temporary = True
 
 
 class Stopped(KvorumError):

@@ -26,7 +26,7 @@ from django.views.decorators.http import require_http_methods
 import kvorum
 
 ORDERS_PER_HOUR = 5
-STATUS = {"sold": 201, "sold out": 409, "too many orders": 429, "closed": 503}
+STATUS = {"sold": 201, "sold out": 409, "too many orders": 429, "closed": 503, "try again": 503}
 
 settings.configure(
     ROOT_URLCONF=__name__,
@@ -74,7 +74,12 @@ def buy(customer: str, number: int) -> str:
 
 @require_http_methods(["PUT"])
 def order(request, customer: str, number: int) -> HttpResponse:
-    outcome = buy(customer, number)
+    try:
+        outcome = buy(customer, number)
+    except kvorum.KvorumError as error:
+        if not error.is_temporary:
+            raise
+        outcome = "try again"  # safe even after UnknownOutcome, because an order is sold only once
     return HttpResponse(outcome, status=STATUS[outcome])
 
 

@@ -68,6 +68,12 @@ if __name__ == "__main__":
     for result in results:
         print(type(result.get(timeout=60, interval=0.05, propagate=False)).__name__)
 """
+IMPATIENT_ORDER = """
+import shop
+from django.test import RequestFactory
+shop.checkout = shop.kv.lock("checkout", timeout=0)
+print(shop.order(RequestFactory().put("/"), "ann", 1).status_code, flush=True)
+"""
 LOCK_FORMS = ("fresh", "shared", "fresh-reentrant", "shared-reentrant")
 BANK = f"""
 import kvorum
@@ -211,3 +217,9 @@ def test_fastapi_lock_dependency_counts_every_deposit_without_warning(form, run,
     assert log.read_text() == ""
     assert statuses == {200: DEPOSITS}
     assert int(kv.get(form).value) == DEPOSITS
+
+
+def test_shop_returns_503_for_a_temporary_error(run, kv):
+    command = [sys.executable, "-c", IMPATIENT_ORDER]
+    with kv.lock("checkout"), run(command, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline() == b"503\n"

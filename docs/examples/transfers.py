@@ -9,8 +9,8 @@ from kvorum import AsyncClient, OutOfBounds
 async def transfer(kv, transfer_id, source, target, amount):
     """Move `amount` between two accounts. Return False if `source` has too little.
 
-    After an error such as `UnknownOutcome`, call it again with the same `transfer_id`: a transfer
-    is applied at most once.
+    If an error `is_temporary`, call it again with the same `transfer_id`: a transfer is applied at
+    most once, even after `UnknownOutcome`.
     """
     if amount <= 0:
         raise ValueError(f"amount is {amount}; it must be positive")

@@ -1,27 +1,19 @@
 """The errors after which the loops of `run_as_leader` and `Queue.work` continue."""
 
-from kvorum._errors import (
-    Conflict,
-    DeadlineExceeded,
-    LeaseLost,
-    LeaseNotFound,
-    Locked,
-    StaleToken,
-    TransactionAborted,
-    Unavailable,
-    UnknownOutcome,
-)
+from kvorum._errors import Conflict, KvorumError, LeaseLost, LeaseNotFound, Locked, StaleToken
 
-OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome, TransactionAborted)
 LOSSES = (LeaseLost, LeaseNotFound, StaleToken)
 
 
 def is_outage(error: BaseException) -> bool:
+    """Return whether `error` is temporary, and is neither a loss nor ordinary contention."""
     if isinstance(error, Locked):
         # A transaction keeps its keys locked for seconds if its client or its primary fails.
         return not error._is_from_wait
-    # An outage that follows a conflict makes `run_transaction` time out with that `Conflict`.
-    return isinstance(error, OUTAGES) or (isinstance(error, Conflict) and error._is_timeout)
+    if isinstance(error, Conflict):
+        # An outage that follows a conflict makes `run_transaction` time out with that `Conflict`.
+        return error._is_timeout
+    return isinstance(error, KvorumError) and error.is_temporary and not isinstance(error, LOSSES)
 
 
 def is_outage_or_loss(error: BaseException) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import operator
+import pickle
 from datetime import timedelta
 
 import pytest
@@ -10,6 +11,7 @@ from kvorum import (
     TEXT,
     AsyncClient,
     Client,
+    Conflict,
     DeadlineExceeded,
     DeleteRange,
     InvalidRequest,
@@ -223,3 +225,20 @@ async def test_revoking_the_lease_of_one_key_spares_other_partitions(tmp_path):
         leases = [item.lease for item in (await kv.get_many(keys)).values()]
         assert len(set(leases)) == len(keys)
         assert [await kv.revoke_lease(lease) for lease in leases] == [1] * len(keys)
+
+
+async def test_conflict_is_temporary_unless_the_caller_gave_the_expected_state(kv):
+    async def interfere(old):
+        await kv.increment("a")
+        return "0"
+
+    await kv.put("a", "1")
+    with pytest.raises(Conflict) as mismatch:
+        await kv.compare_and_set("a", "2", expected=None)
+    with pytest.raises(Conflict) as update:
+        await kv.update("a", interfere, attempts_max=2)
+    with pytest.raises(Conflict) as commit:
+        async with kv.transaction() as t:
+            t.put("b", await interfere(await t.get("a")))
+    errors = pickle.loads(pickle.dumps([mismatch.value, update.value, commit.value]))
+    assert [error.is_temporary for error in errors] == [False, True, True]

@@ -66,3 +66,13 @@ def test_errors_accept_standard_exception_arguments() -> None:
 def test_message_with_huge_value_is_short() -> None:
     error = InvalidRequest("key " + "k" * 9_000_000 + " not found")
     assert len(str(error)) < 200
+
+
+def test_only_errors_of_outages_and_contention_are_temporary() -> None:
+    kinds = [getattr(kvorum, name) for name in kvorum.__all__]
+    errors = [kind for kind in kinds if inspect.isclass(kind) and issubclass(kind, KvorumError)]
+    assert {kind.__name__ for kind in errors if kind.is_temporary} == {
+        *("Unavailable", "Busy", "DiskFull", "ClusterFrozen", "TooStale", "WrongGroup"),
+        *("DeadlineExceeded", "UnknownOutcome", "Conflict", "Locked", "TransactionAborted"),
+        *("LeaseLost", "LockLost", "StaleToken"),
+    }
