@@ -143,6 +143,7 @@ class Client(Blocking[AsyncClient]):
     transactions = blocking(AsyncClient.transactions)
     get = blocking(AsyncClient.get)
     get_many = blocking(AsyncClient.get_many)
+    ttl = blocking(AsyncClient.ttl)
     scan = iterating(AsyncClient.scan)
     list_level = iterating(AsyncClient.list_level)
     folded_history = iterating(AsyncClient.folded_history)

@@ -244,7 +244,7 @@ class FutureRevision(KvorumError):
 
 
 class KeyNotFound(KvorumError):
-    """A required key does not exist, as when `revert` finds no selected key in a backup.
+    """A required key does not exist, as in `ttl`, or when `revert` finds no key in a backup.
 
     `get` and `delete` do not raise this error for an absent key.
     """

@@ -7,6 +7,7 @@ including a trailing newline.
 
 from __future__ import annotations
 
+import math
 import os
 import sys
 from datetime import datetime
@@ -19,7 +20,13 @@ from kvorum_cli.commands.env_files import READERS, env_line
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
-from kvorum_cli.internals.keys import REQUEST_BYTES_CEILING, Conflict, Fence, KeyClient
+from kvorum_cli.internals.keys import (
+    REQUEST_BYTES_CEILING,
+    Conflict,
+    Fence,
+    KeyClient,
+    get_with_ttl,
+)
 from kvorum_cli.settings import STANDARD_INPUT, Command, LeaseId, Number, Seconds, settings
 from kvorum_cli.views.output import (
     escape,
@@ -138,16 +145,23 @@ def put(
     kvorum get greeting --at 2
     kvorum get greeting --at '10m ago'
     kvorum get greeting --stale 1.5
+    kvorum get greeting --ttl
     """,
 )
 @click.argument("key")
 @click.option("--raw", is_flag=True, help="Write the exact bytes, without a newline.")
+@click.option("--ttl", is_flag=True, help="Print the seconds until KEY expires, or 'none'.")
 @at_option
 @stale_option
-def get(key: str, raw: bool, at: int | datetime | None, stale: float | None) -> None:
+def get(key: str, raw: bool, ttl: bool, at: int | datetime | None, stale: float | None) -> None:
     """A text value is followed by a newline. A binary value is escaped on a terminal and written
     unchanged to a pipe or file. Reads are linearizable unless --stale is given.
     """
+    if ttl:
+        if raw or at or stale is not None:
+            raise click.UsageError("--ttl cannot be combined with --raw, --at or --stale")
+        _print_ttl(key)
+        return
     name = os.fsencode(key)
     item = call_on_keys(
         lambda client: client.get(name, revision=at or 0, max_staleness=stale), quoted_key(key)
@@ -158,6 +172,18 @@ def get(key: str, raw: bool, at: int | datetime | None, stale: float | None) -> 
         write_json(json_item(item))
     else:
         write_value(item.value, raw=raw)
+
+
+def _print_ttl(key: str) -> None:
+    name = os.fsencode(key)
+    item, remaining = call_on_keys(lambda client: get_with_ttl(client, name), quoted_key(key))
+    if item is None:
+        raise not_found(key, None)
+    seconds = None if remaining is None else math.ceil(remaining)
+    if settings().json:
+        write_json(json_item(item) | {"ttl": seconds})
+    else:
+        write_line("none" if seconds is None else str(seconds))
 
 
 @click.command(

@@ -10,6 +10,7 @@ from kvorum._io.connector import TLS
 from kvorum._key_client import KeyClient
 from kvorum._kv.enclosing import Block
 from kvorum._kv.fence import Fence
+from kvorum._kv.ttl import get_with_ttl
 from kvorum._operations import REQUEST_BYTES_CEILING
 
 __all__ = [
@@ -21,6 +22,7 @@ __all__ = [
     "KeyClient",
     "KvorumError",
     "fence_context",
+    "get_with_ttl",
     "script_fence",
 ]
 

@@ -13,7 +13,7 @@ from kvorum._core import scan as _scan
 from kvorum._core.results import (
     GET,
 )
-from kvorum._errors import InvalidRequest
+from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._kv.base import ClientBase
 from kvorum._kv.cuts import Cut, present_cut, present_revisions
 from kvorum._kv.key_dict import KeyDict
@@ -22,6 +22,7 @@ from kvorum._kv.past_cuts import past_cut
 from kvorum._kv.scans import RangeScan
 from kvorum._kv.snapshot import Snapshot
 from kvorum._kv.timeline import Timeline, as_point
+from kvorum._kv.ttl import get_with_ttl
 from kvorum._kv.watch import Places, Watch
 from kvorum._operations import (
     as_key,
@@ -130,6 +131,30 @@ class ReadMethods(ClientBase):
             allow_staleness(template, max_staleness)
         table, timeout = await self._caller.connect("get", timeout)
         return await PackedGets(self._caller, table, timeout, template).results(names)
+
+    async def ttl(self, key: Bytes, *, timeout: Duration | None = None) -> float | None:
+        """Read how long a key has until its TTL or its lease expires.
+
+        Args:
+            key: The key.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The remaining seconds, or None if the key is permanent.
+
+        Raises:
+            KeyNotFound: The key is absent.
+
+        Example::
+
+            await kv.put("session", "ada", ttl=60)
+            assert 0 < await kv.ttl("session") <= 60
+        """
+        name = as_key(key)
+        item, seconds = await get_with_ttl(self, name, timeout)
+        if item is None:
+            raise KeyNotFound(f"the key {name!r} does not exist, so it has no TTL")
+        return seconds
 
     def scan(
         self,

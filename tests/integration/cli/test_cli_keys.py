@@ -330,3 +330,17 @@ def test_key_command_imports_no_other_feature(cluster: Cluster, store: Client, l
     modules = set(done.stdout.splitlines()[-1].split())
     assert "kvorum._key_client" in modules
     assert not modules & {"kvorum._client", "kvorum._recipes", "kvorum._types.status"}
+
+
+def test_get_prints_the_remaining_ttl_only_on_request(kvorum: Shell, store: Client) -> None:
+    store.put("session", "ada", ttl=3600)
+    store.put("user", "ada")
+    assert 3000 < int(kvorum("get", "session", "--ttl")) <= 3600
+    detailed = kvorum.json("get", "session", "--ttl")
+    assert 3000 < detailed.pop("ttl") <= 3600
+    assert detailed == kvorum.json("get", "session")
+    assert kvorum("get", "user", "--ttl") == "none\n"
+    assert kvorum.json("get", "user", "--ttl")["ttl"] is None
+    assert "not found" in kvorum("get", "absent", "--ttl", code=1)
+    for option in ("--raw", "--at=1", "--stale=0"):
+        assert "cannot be combined" in kvorum("get", "session", "--ttl", option, code=2)
