@@ -29,7 +29,8 @@ class KeyMapping(_KeyContainer, Mapping[bytes, V]):
         def get(self, key: Bytes, default: None = None, /) -> V | None: ...
         @overload
         def get(self, key: Bytes, default: V | D, /) -> V | D: ...
-        def get(self, key: Bytes, default: Any = None, /) -> Any: ...
+        def get(self, key: Bytes, default: Any = None, /) -> Any:
+            """Declare the types only, because `Mapping.get` calls `__getitem__`."""
 
 
 class KeyDict(_KeyContainer, dict[bytes, V]):

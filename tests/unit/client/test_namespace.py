@@ -180,7 +180,7 @@ NAMESPACED = {
     *("put", "put_many", "get", "get_many", "delete", "delete_range", "scan", "count", "watch"),
     *("compare_and_set", "increment", "txn", "update", "optimistic", "counter", "view"),
     *("value", "version", "create_revision", "mod_revision", "partition_of"),
-    *("transaction", "run_transaction", "lease", "lease_info"),
+    *("transaction", "run_transaction", "lease", "lease_info", "ttl"),
     *("lock", "read_write_lock", "semaphore", "election", "queue", "party", "locks", "break_lock"),
     *("barrier", "double_barrier", "typed", "run_as_leader", "list_level", "history"),
     *("folded_history", "queues", "snapshot"),
