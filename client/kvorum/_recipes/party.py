@@ -116,15 +116,6 @@ class Party:
     """A group of live clients, for service discovery and similar uses.
 
     Created by `AsyncClient.party`; do not construct it directly.
-
-    Example::
-
-        party = kv.party("workers", ttl=10)
-        async with party.join("10.0.0.1") as one, party.join("10.0.0.2"):
-            members = await party.members()
-            assert [member.value for member in members] == [b"10.0.0.1", b"10.0.0.2"]
-            assert members[0].token == one.token
-        assert await party.members() == ()
     """
 
     def __init__(self, client: RecipeClient, name: Bytes, ttl: Duration) -> None:
