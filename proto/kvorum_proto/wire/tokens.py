@@ -3,7 +3,7 @@
 Each partition owns a contiguous token range. The partition count is fixed when the cluster is
 created, so a key never moves to another partition. Clients route requests with these functions and
 groups use them to reject misrouted keys, so their results must never change. Test vectors for
-client libraries are in ``docs/operate/partitions.md``.
+client libraries are in ``docs/reference/wire.md``.
 """
 
 from dataclasses import dataclass

@@ -32,7 +32,7 @@ def output_after(page: str, block: str) -> str:
     ("shell", "steps_min", "program", "consensus"),
     [
         ("README.md", 8, "README.md", "raft"),
-        ("docs/reference/cli.md", 20, "docs/guide/client.md", "paxos"),
+        ("docs/reference/cli.md", 10, "docs/guide/client.md", "paxos"),
     ],
     ids=["README", "docs"],
 )

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from kvorum_proto.wire.tokens import TOKENS, TokenRange, tag_of, token_of
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/operate/partitions.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/reference/wire.md"
 
 
 def test_tokens_match_documented_vectors() -> None:
