@@ -25,17 +25,17 @@ class CircuitBreaker:
 
     def check(self, key: bytes | None) -> None:
         """Raise `Unavailable` if the partition of `key` is unavailable, or any partition if `key`
-        is None. Thread-safe.
+        is None.
         """
         table = self.client._caller.dispatcher.table
-        for probed in self._probes.copy():
+        for probed in self._probes:
             if key is None or table is None or table.group_of(key) == table.group_of(probed):
                 raise Unavailable(
                     "the request was not sent, because the cluster has not recovered from an "
                     f"earlier failure: {self._reason}"
                 )
 
-    async def trip(self, reason: str) -> None:
+    def trip(self, reason: str) -> None:
         """Start to probe all partitions, because an outage rarely affects only one."""
         self._reason = reason
         for key in self._probe_keys():

@@ -1,5 +1,6 @@
-"""The ``kvorum://`` storage, with Flask-Limiter and against the memory storage of `limits`."""
+"""The storages for `limits`, with Flask-Limiter and against the memory storage of `limits`."""
 
+import asyncio
 import gc
 import random
 import socket
@@ -15,14 +16,15 @@ from flask import Flask
 from flask_limiter import Limiter
 from freezegun import freeze_time
 from limits import parse
+from limits.aio.strategies import STRATEGIES as ASYNC_STRATEGIES
 from limits.errors import ConfigurationError, StorageError
-from limits.storage import MemoryStorage
+from limits.storage import MemoryStorage, storage_from_string
 from limits.strategies import STRATEGIES
 
-from kvorum import ClientClosed, Unavailable
+from kvorum import ClientClosed, Unavailable, WrongLoop
 from kvorum._core.call import CommandCall
 from kvorum._kv.circuit_breaker import OUTAGES
-from kvorum.limits import KvorumStorage
+from kvorum.limits import AsyncKvorumStorage, KvorumStorage
 from kvorum.testing import Cluster
 
 ALL = pytest.mark.parametrize(
@@ -95,7 +97,7 @@ def hit():
     print(storage.acquire_entry("a", 3, 3600), flush=True)
 
 def wait_for_queued_hit(then):
-    while not any(window.waiting for window in list(storage._windows._active.values())):
+    while not any(window.waiting for window in list(storage._limits._windows._active.values())):
         time.sleep(0.01)
     then()
 
@@ -335,3 +337,55 @@ def test_storage_dropped_during_outage_is_freed_and_stops_its_thread(fail, call)
 
         wait_until(has_stopped)
         assert reference() is None
+
+
+# --- limits.aio ---
+
+
+@ALL
+async def test_async_and_blocking_storages_share_an_exact_limit(uri, storage, strategy):
+    awaited, limit = storage_from_string(f"async+{uri}", timeout=30), parse("10 per 100 years")
+    limiter, blocking = ASYNC_STRATEGIES[strategy](awaited), STRATEGIES[strategy](storage)
+    async with awaited.client:
+        assert await awaited.check()
+        assert (await limiter.get_window_stats(limit)).remaining == 10
+        assert blocking.hit(limit, cost=3)
+        assert sum(await asyncio.gather(*(limiter.hit(limit) for _ in range(30)))) == 7
+        assert not await limiter.test(limit)
+        expected = tuple(blocking.get_window_stats(limit))
+        assert tuple(await limiter.get_window_stats(limit)) == pytest.approx(expected, abs=60)
+        await limiter.clear(limit)
+        assert blocking.hit(limit, cost=10)
+        assert await awaited.reset() == 1
+
+
+async def test_async_storage_fails_immediately_during_outage_until_closed(unreachable):
+    storage = AsyncKvorumStorage(f"async+{unreachable}/XX@db", wrap_exceptions=True, timeout=0.1)
+    async with storage.client:
+        for message in ("percent-encode", NOT_SENT):
+            with pytest.raises(StorageError) as raised:
+                await storage.acquire_entry("a", 5, 60)
+            assert message in str(raised.value.storage_error)
+            assert "XX" not in str(raised.value.storage_error)
+        assert not await storage.check()
+    with pytest.raises(StorageError) as raised:
+        await storage.get("a")
+    assert isinstance(raised.value.storage_error, ClientClosed)
+
+
+def test_async_storage_forgets_the_outage_of_a_closed_loop(unreachable):
+    storage = AsyncKvorumStorage(f"async+{unreachable}", timeout=0.1)
+    for _ in range(2):
+        with pytest.raises(Unavailable) as raised:
+            asyncio.run(storage.incr("a", 60))
+        assert NOT_SENT not in str(raised.value)
+    asyncio.run(storage.client.close())
+
+
+async def test_async_storage_rejects_a_second_open_loop(uri, storage):
+    awaited = AsyncKvorumStorage(f"async+{uri}", timeout=30)
+    async with awaited.client:
+        assert await awaited.acquire_entry("a", 2, 3600)
+        with pytest.raises(WrongLoop):
+            await asyncio.to_thread(asyncio.run, awaited.acquire_entry("a", 2, 3600))
+        assert await awaited.acquire_entry("a", 2, 3600)
