@@ -22,11 +22,11 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.wire import queue_keys as keys
 from kvorum_proto.wire.queue_keys import FAILED, HALTED, HELD, LINE, PAUSED, PAYLOAD, digits_of
 from kvorum_server.config import Config
-from kvorum_server.replica.admission.checks import admit
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
 from tests.unit.server.kv.kv_harness import CountingEngine, Harness
 from tests.unit.server.kv.queue_setup import PAUSE, QUEUE, RESUME, add, claim, key
 from tests.unit.server.kv.transaction_setup import OTHER, decide, finish, prepare
+from tests.unit.server.replica.admission_setup import admit
 
 NOW_US = 1_800_000_000_000_000
 
@@ -241,9 +241,7 @@ def test_admission_depends_on_level_and_space(harness, disk_full_reason, conditi
     found = []
     for command in (add(b"a"), claim(1), in_transaction):
         batch = CommandBatch(submissions=[command]).SerializeToString()
-        admitted = admit(
-            batch, (1,), harness.machine, disk_full_reason, config=Config(), **conditions
-        )
+        admitted = admit(batch, (1,), harness.machine, disk_full_reason, **conditions)
         found.append(Result.FromString(b"".join(admitted.rejections)).error.code)
     assert found == codes
 
