@@ -103,7 +103,7 @@ ADMINISTRATION = {
 NAMESPACED = [
     (qualname, code)
     for qualname, code in EXAMPLES
-    if "Client(" not in code and qualname not in ADMINISTRATION
+    if not re.search(r"Client\(|storage_from_string\(", code) and qualname not in ADMINISTRATION
 ]
 """The examples that use only `kv` and also work for a client with a namespace."""
 NEED_TLS = [(qualname, code) for qualname, code in EXAMPLES if qualname.endswith("able_auth")]
