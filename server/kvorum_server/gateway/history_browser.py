@@ -4,18 +4,22 @@ import asyncio
 import re
 from collections.abc import AsyncIterator
 from copy import deepcopy
+from dataclasses import replace
 from itertools import count
+from typing import NamedTuple
 
-from kvorum import AsyncClient, Event, InvalidRequest
+from kvorum import AsyncClient, Event, InvalidRequest, Item
 from kvorum_server.gateway.key_browser import PREVIEW_BYTES, READ_SECONDS, ROWS_MAX, encode, preview
 from kvorum_server.gateway.overview import Json
 from kvorum_server.gateway.sdk import (
+    INT64_MAX,
     Bulk,
     Change,
     ChangedKeys,
     Selection,
     Span,
     Timeline,
+    Written,
     as_event,
     folded,
     key_or_prefix,
@@ -24,6 +28,8 @@ from kvorum_server.gateway.sdk import (
 SEARCH_SECONDS = 10.0
 SAMPLE_KEYS = 20
 FOLDERS_MAX = 1000
+COMPARED_KEYS_MAX = 64
+"""The number of keys that are read concurrently. It is low, because the values may be large."""
 
 
 async def read_history(client: AsyncClient, key: bytes | None, prefix: bytes | None) -> Json:
@@ -113,7 +119,7 @@ def _parse_span(text: str, timeline: Timeline) -> Span:
     raise InvalidRequest(f"the span {text!r} is invalid; give PARTITION.FIRST.LAST")
 
 
-async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
+async def describe_change(client: AsyncClient, change: ChangedKeys, delimiter: bytes) -> Json:
     """Return the time, the author, the folders, and the old and new values of the first keys.
 
     For a series of separate writes, also return every key, because some may be unrelated.
@@ -126,7 +132,10 @@ async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
         values = [None if item is None else preview(item.value) for item in items]
         sample.append({"key_base64": encode(written.key), "values": values})
     folders = change.folders(delimiter).most_common(FOLDERS_MAX)
+    progress = await _progress(client, change)
     return {
+        "undone": progress.undone,
+        "conflicts": progress.conflicts,
         "first": _change(as_event(change.first)),
         "sample": sample,
         "count": len(change.keys),
@@ -142,7 +151,50 @@ async def undo_change(client: AsyncClient, change: ChangedKeys) -> Json:
     """Revert the keys, except those that were written again and those skipped for having a lease.
     Safe to retry.
     """
-    plan = await change.plan()
+    progress = await _progress(client, change)
+    plan = await replace(change, keys=progress.pending).plan()
     await client.apply_revert(plan, skip_conflicts=True)
-    conflicts = len(plan.conflicts)
-    return {"reverted": plan.writes - conflicts, "conflicts": conflicts, "leased": plan.skipped}
+    return {
+        "reverted": plan.writes - len(plan.conflicts),
+        "undone": progress.undone,
+        "conflicts": progress.conflicts + len(plan.conflicts),
+        "leased": plan.skipped,
+    }
+
+
+class Progress(NamedTuple):
+    """The keys of a bulk change, by what has happened to them since."""
+
+    pending: list[Written]
+    """The keys without a later write."""
+    undone: int
+    """The number of keys that a later write has returned to their earlier value."""
+    conflicts: int
+
+
+async def _progress(client: AsyncClient, change: ChangedKeys) -> Progress:
+    # The current items would not reveal that a deleted key was recreated and deleted again.
+    revisions = {written.key: written.after or written.before + 1 for written in change.keys}
+    rewritten = set()
+    for group in {written.group for written in change.keys}:
+        start = min(written.before for written in change.keys if written.group == group)
+        async for event in change.timeline.changes(group, after=start, keys_only=True):
+            if event.item.mod_revision > revisions.get(event.item.key, INT64_MAX):
+                rewritten.add(event.item.key)
+    later = [written for written in change.keys if written.key in rewritten]
+    undone = 0
+    for start in range(0, len(later), COMPARED_KEYS_MAX):
+        batch = later[start : start + COMPARED_KEYS_MAX]
+        current = await client.get_many([written.key for written in batch], timeout=READ_SECONDS)
+        earlier = await asyncio.gather(*(change.item(written, written.before) for written in batch))
+        undone += sum(
+            _content(item) == _content(current[written.key])
+            for written, item in zip(batch, earlier, strict=True)
+        )
+    pending = [written for written in change.keys if written.key not in rewritten]
+    return Progress(pending, undone, len(later) - undone)
+
+
+def _content(item: Item | None) -> tuple[bytes, bool] | None:
+    # An undo restores a TTL as a new lease, so the lease ids are not compared.
+    return None if item is None else (item.value, bool(item.lease))

@@ -5,7 +5,10 @@ because JavaScript rounds large integers. Reads with ``max_staleness=0`` accept 
 stale, so they work without a quorum.
 """
 
+import asyncio
+import re
 from base64 import b64encode
+from collections.abc import Callable
 from contextlib import suppress
 
 from kvorum import (
@@ -19,15 +22,18 @@ from kvorum import (
     LevelEntry,
     Unavailable,
 )
+from kvorum_server.auth.permissions import Permissions
 from kvorum_server.gateway.overview import Json
-from kvorum_server.gateway.sdk import glob_of, item_at, prefix_end
+from kvorum_server.gateway.sdk import glob_of, item_at, prefix_end, range_of
+from kvorum_server.gateway.viewer import Range, readable_ranges
 from kvorum_server.types import TO_THE_END
 
 READ_SECONDS = 2.0
 """The timeout of one read. It is short, so that the page stays usable without a quorum."""
 PREVIEW_BYTES = 200
-SEARCH_KEYS_MAX = 10_000
-"""The number of keys that one page of a pattern search examines."""
+SEARCH_SECONDS = 3.0
+"""The time after which a search by name returns what it has found."""
+SEARCH_STEP_KEYS = 2000
 PATTERN_BYTES_MAX = 256
 ROWS_MAX = 100
 """The maximum number of versions, leases or keys of a lease in one response."""
@@ -42,62 +48,138 @@ def preview(value: bytes) -> Json:
 
 
 async def list_keys(
-    client: AsyncClient, prefix: bytes, delimiter: bytes, after: bytes, limit: int
+    client: AsyncClient,
+    permissions: Permissions,
+    prefix: bytes,
+    delimiter: bytes,
+    after: bytes,
+    limit: int,
 ) -> Json:
-    """Return up to `limit` keys that start with `prefix` and sort after ``prefix + after``.
+    """Return up to `limit` readable keys that start with `prefix` and sort after
+    ``prefix + after``.
 
     A non-empty `delimiter` groups keys like directories. For example, with the prefix ``a/`` and
     the delimiter ``/``, the keys ``a/b/1`` and ``a/b/2`` are listed as the single entry ``a/b/``.
     """
     last = prefix + after if after else None
-    if delimiter:
+    ranges = readable_ranges(permissions, prefix)
+    if delimiter and permissions.may_read(*range_of(None, None, prefix)):
         level = client.list_level(
             prefix, delimiter, after=last, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS
         )
-        rows = [_row(entry) async for entry in level]
+        entries = [entry async for entry in level]
+    elif delimiter:
+        entries = await _partial_level(client, ranges, prefix, delimiter, after, limit + 1)
     else:
-        # A prefix that is empty or has only 0xFF bytes has no upper bound.
-        end = prefix_end(prefix) if prefix.strip(b"\xff") else None
         start = prefix if last is None else last + b"\x00"
-        items = client.scan(
-            start=start, end=end, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS
-        )
-        rows = [_row(LevelEntry(item.key, item)) async for item in items]
-    return {"items": rows[:limit], "more": len(rows) > limit}
+        items = await _scan(client, ranges, start, limit + 1)
+        entries = [LevelEntry(item.key, item) for item in items]
+    return {"items": list(map(_row, entries[:limit])), "more": len(entries) > limit}
+
+
+async def _partial_level(
+    client: AsyncClient,
+    ranges: list[Range],
+    prefix: bytes,
+    delimiter: bytes,
+    after: bytes,
+    limit: int,
+) -> list[LevelEntry]:
+    """List one level within `ranges`. `list_level` requires permission on the whole prefix."""
+    entries: list[LevelEntry] = []
+    while len(entries) < limit:
+        if delimiter in after:
+            start = prefix_end(prefix + after)
+        elif after or entries:  # `after` is also empty after the key that equals `prefix`
+            start = prefix + after + b"\x00"
+        else:
+            start = prefix
+        if start == TO_THE_END or not (items := await _scan(client, ranges, start, 1)):
+            break
+        name, separator, _ = items[0].key.removeprefix(prefix).partition(delimiter)
+        after = name + separator
+        entries.append(LevelEntry(prefix + after, None if separator else items[0]))
+    return entries
+
+
+async def _scan(
+    client: AsyncClient, ranges: list[Range], start: bytes, limit: int, *, keys_only: bool = False
+) -> list[Item]:
+    """Return the first `limit` items of `ranges` from the key `start` on."""
+    items: list[Item] = []
+    for first, end in ranges:
+        if len(items) < limit and (end is None or start < end):
+            scan = client.scan(
+                start=max(start, first),
+                end=end,
+                limit=limit - len(items),
+                keys_only=keys_only,
+                max_staleness=0,
+                timeout=READ_SECONDS,
+            )
+            items += [item async for item in scan]
+    return items
 
 
 async def find_keys(
-    client: AsyncClient, prefix: bytes, pattern: bytes, after: bytes, limit: int
+    client: AsyncClient,
+    permissions: Permissions,
+    prefix: bytes,
+    text: bytes,
+    after: bytes,
+    limit: int,
+    *,
+    wildcards: bool,
 ) -> Json:
-    """Return a page like `list_keys`, of the keys that match `pattern`.
+    """Return a page like `list_keys`, of the keys that match `text`.
 
-    The page may be short or empty. The next one starts after the key ``last_base64``.
+    The search ends after SEARCH_SECONDS, and then sets ``cut`` in the result. The next page starts
+    after the key ``last_base64``.
     """
-    if len(pattern) > PATTERN_BYTES_MAX:
-        raise InvalidRequest(f"the pattern is longer than {PATTERN_BYTES_MAX} bytes; shorten it")
-    first = prefix + after + b"\x00" if after else prefix
-    start, end, matches = glob_of(pattern, first, prefix_end(prefix))
-    found = []
+    stem, matches = _matcher(prefix, text, wildcards)
+    ranges = readable_ranges(permissions, stem)
+    deadline = asyncio.get_running_loop().time() + SEARCH_SECONDS
+    start = prefix + after + b"\x00" if after else prefix
+    found: list[bytes] = []
     last = b""
-    examined = 0
-    async for item in client.scan(
-        start=start,
-        end=None if end == TO_THE_END else end,
-        limit=SEARCH_KEYS_MAX,
-        keys_only=True,
-        max_staleness=0,
-        timeout=READ_SECONDS,
-    ):
-        last = item.key
-        examined += 1
-        if matches(last):
-            found.append(last)
-            if len(found) == limit:
-                break
-    items = await client.get_many(found, max_staleness=0, timeout=READ_SECONDS)
-    rows = [_row(LevelEntry(key, item)) for key, item in items.items() if item is not None]
-    more = len(found) == limit or examined == SEARCH_KEYS_MAX
-    return {"items": rows, "more": more, "last_base64": encode(last)}
+    is_cut = False
+    while len(found) <= limit and not is_cut:  # one extra key reveals a next page
+        scanned = await _scan(client, ranges, start, SEARCH_STEP_KEYS, keys_only=True)
+        found += (item.key for item in scanned if matches(item.key))
+        if len(scanned) < SEARCH_STEP_KEYS:
+            break
+        last = scanned[-1].key
+        start = last + b"\x00"
+        is_cut = len(found) <= limit and asyncio.get_running_loop().time() >= deadline
+    items = await client.get_many(found[:limit], max_staleness=0, timeout=READ_SECONDS)
+    is_full = len(found) > limit
+    return {
+        "items": [_row(LevelEntry(key, item)) for key, item in items.items() if item is not None],
+        "more": is_full or is_cut,
+        "cut": is_cut,
+        "last_base64": encode(found[limit - 1] if is_full else last),
+    }
+
+
+def _matcher(
+    prefix: bytes, text: bytes, wildcards: bool
+) -> tuple[bytes, Callable[[bytes], object]]:
+    """Return the prefix to search, and a test for a key.
+
+    Without `wildcards`, `text` is any part of the name after `prefix`, or the start of a key.
+    With them, `text` is a pattern for the whole name after `prefix`.
+    """
+    if not wildcards:
+        has_prefix = text.startswith(prefix)
+        return (
+            prefix,
+            lambda key: text in key[len(prefix) :] or (has_prefix and key.startswith(text)),
+        )
+    if len(text) > PATTERN_BYTES_MAX:
+        raise InvalidRequest(f"the pattern is longer than {PATTERN_BYTES_MAX} bytes; shorten it")
+    _, _, matches = glob_of(text, b"", TO_THE_END)
+    stem = re.split(rb"[*?[]", text)[0]
+    return prefix + stem, lambda key: matches(key.removeprefix(prefix))
 
 
 def _row(entry: LevelEntry) -> Json:
@@ -191,7 +273,7 @@ async def restore_expiring(client: AsyncClient, key: bytes, earlier: int, revisi
 def _changed_since(revision: int) -> Conflict:
     return Conflict(
         f"nothing was written, because the key was changed or deleted after revision {revision}; "
-        "cancel, review the current value and edit again",
+        "review the current value and try again",
         None,
     )
 

@@ -5,17 +5,20 @@ name, and a listing omits the others. Any replica may respond, however stale (``
 """
 
 import asyncio
+from contextlib import suppress
 from dataclasses import asdict
+from itertools import islice
 from typing import get_args
 
-from kvorum import AsyncClient, Item, JobInfo, QueueInfo
+from kvorum import AsyncClient, DeadlineExceeded, Item, JobInfo, QueueInfo, Unavailable
 from kvorum_server.auth.subjects import subject_of
-from kvorum_server.gateway.key_browser import READ_SECONDS, encode, preview
+from kvorum_server.gateway.key_browser import READ_SECONDS, SEARCH_SECONDS, encode, preview
 from kvorum_server.gateway.overview import Json
 from kvorum_server.gateway.sdk import (
     Inspection,
     JobState,
     Keys,
+    LockAges,
     RecipeKey,
     contenders_of,
     recipe_prefix,
@@ -30,67 +33,117 @@ KINDS = {
 }
 """The kinds of recipe that each dashboard page lists."""
 NAMES_MAX = 20
+SEARCH_STEP_NAMES = 200
+AGE_SECONDS = 1.0
+"""The timeout of one query for the age of a holder or waiter."""
 ENTRIES_MAX = 10
 """The maximum number of clients or jobs that are listed for one recipe."""
 PAGE_JOBS = 50
 JOB_STATES: tuple[JobState, ...] = get_args(JobState)
 
 
-async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes) -> Json:
-    """Return a page of the recipes that are in use. `view` is a key of KINDS, and a non-empty
-    `name` selects the recipes of that name.
+async def list_recipes(
+    client: AsyncClient, view: str, name: bytes, after: bytes, match: bytes = b""
+) -> Json:
+    """Return a page of the recipes that are in use. `view` is a key of KINDS. A non-empty `name`
+    selects the recipes of that name, and `match` those whose name contains it.
 
     `after` is empty for the first page, and then the decoded ``next_base64`` of the previous one.
+    The search ends after SEARCH_SECONDS, and then sets ``cut`` in the result.
     """
+    deadline = asyncio.get_running_loop().time() + SEARCH_SECONDS
+    ages = LockAges(client._recipes, AGE_SECONDS)
+    found: list[tuple[RecipeKey, Json]] = []
+    is_cut = False
+    while len(found) <= NAMES_MAX and not is_cut:  # one extra recipe reveals a next page
+        limit = SEARCH_STEP_NAMES if match else NAMES_MAX + 1
+        if name:
+            listed = [(kind, recipe_prefix(kind, name)) for kind in KINDS[view]]
+        else:
+            listed = await _prefixes(client, view, after, limit)
+        chosen = [(kind, prefix) for kind, prefix in listed if match in _name_of(prefix)]
+        step = chosen[: NAMES_MAX + 1]
+        recipes = await asyncio.gather(*(_describe(client, ages, *one) for one in step))
+        found += [
+            (prefix, recipe)
+            for (_, prefix), recipe in zip(step, recipes, strict=True)
+            if recipe["count"] or recipe.get("paused")
+        ]
+        if len(step) < len(chosen):
+            _, after = step[-1]
+        elif len(listed) == limit:
+            _, after = listed[-1]
+        else:
+            break
+        is_cut = len(found) <= NAMES_MAX and asyncio.get_running_loop().time() >= deadline
+    if len(found) > NAMES_MAX:
+        after, _ = found[NAMES_MAX - 1]
+    return {
+        "recipes": [recipe for _, recipe in found[:NAMES_MAX]],
+        "next_base64": encode(after) if is_cut or len(found) > NAMES_MAX else None,
+        "cut": is_cut,
+    }
+
+
+async def _prefixes(
+    client: AsyncClient, view: str, after: bytes, limit: int
+) -> list[tuple[str, RecipeKey]]:
+    """Return the kind and key prefix of the first `limit` recipes after the prefix `after`."""
     found: list[tuple[str, RecipeKey]] = []
     for kind in KINDS[view]:
         stem = RecipeKey(b"\x00%s\x00" % kind.encode())
         has_keys_after = after < stem or after.startswith(stem)
-        if name:
-            found.append((kind, recipe_prefix(kind, name)))
-        elif has_keys_after and len(found) <= NAMES_MAX:  # one extra name reveals a next page
+        if has_keys_after and len(found) < limit:
             level = client.list_level(
                 stem,
                 b"\x00",
                 after=RecipeKey(after) if after > stem else None,
-                limit=NAMES_MAX + 1 - len(found),
+                limit=limit - len(found),
                 keys_only=True,
                 max_staleness=0,
                 timeout=READ_SECONDS,
             )
             found += [(kind, RecipeKey(entry.key)) async for entry in level]
-    page = found[:NAMES_MAX]
-    recipes = await asyncio.gather(*(_describe(client, kind, prefix) for kind, prefix in page))
-    return {
-        "recipes": [recipe for recipe in recipes if recipe["count"] or recipe.get("paused")],
-        "next_base64": encode(page[-1][1]) if len(found) > NAMES_MAX else None,
-    }
+    return found
 
 
-async def _describe(client: AsyncClient, kind: str, prefix: RecipeKey) -> Json:
-    name, _ = subject_of(prefix, b"")
+def _name_of(prefix: RecipeKey) -> bytes:
+    return subject_of(prefix, b"")[0]
+
+
+async def _describe(client: AsyncClient, ages: LockAges, kind: str, prefix: RecipeKey) -> Json:
+    name = _name_of(prefix)
     if kind == "queue":
         state = await _queue(client, name, Keys(prefix))
     else:
-        entries = await _contenders(client, kind, prefix)
+        entries = await _contenders(client, ages, kind, prefix)
         state = {"count": await _count(client, prefix), "entries": entries}
     return {"kind": kind, "name_base64": encode(name), **state}
 
 
-async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list[Json]:
+async def _contenders(
+    client: AsyncClient, ages: LockAges, kind: str, prefix: RecipeKey
+) -> list[Json]:
     """Return the oldest ``ENTRIES_MAX`` holders and waiters."""
     queues = [prefix + b"read/", prefix + b"write/"] if kind == "read_write_lock" else [prefix]
     items = [item for queue in queues for item in await _first_items(client, queue)]
+    contenders = dict(islice(contenders_of(items).items(), ENTRIES_MAX))
+    # Only a leader knows the ages. The rest of the listing must not depend on a quorum.
+    with suppress(Unavailable, DeadlineExceeded):
+        for key, contender in contenders.items():
+            contenders[key] = await ages.dated(key, contender)
     return [
         {
             "token": contender.token,
             "mode": contender.mode,
             "lease": str(contender.lease),
             "state": contender.state,
+            "age": contender.age,
+            "is_older": contender.is_older,
             **preview(contender.owner),
         }
-        for contender in contenders_of(items).values()
-    ][:ENTRIES_MAX]
+        for contender in contenders.values()
+    ]
 
 
 async def list_jobs(client: AsyncClient, name: bytes, state: JobState | None, after: int) -> Json:

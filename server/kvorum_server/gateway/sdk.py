@@ -38,13 +38,14 @@ from kvorum._operations import (
     prefix_end,
     range_of,
 )
+from kvorum._recipes.locks.inspection import _Ages as LockAges
 from kvorum._recipes.locks.inspection import contenders_of
 from kvorum._recipes.queues.info import JobState
 from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes
-from kvorum._undo.changed_keys import ChangedKeys
+from kvorum._undo.changed_keys import ChangedKeys, Written
 from kvorum._undo.history import Bulk, Change, Selection, Span, as_event, folded
 from kvorum._undo.reach import undo_since
 
@@ -74,6 +75,7 @@ __all__ = [
     "Inspection",
     "JobState",
     "Keys",
+    "LockAges",
     "LoggedIn",
     "Paged",
     "Pending",
@@ -86,6 +88,7 @@ __all__ = [
     "Span",
     "Stream",
     "Timeline",
+    "Written",
     "archives_of",
     "as_event",
     "as_key",

@@ -20,6 +20,7 @@ from kvorum import (
     Conflict,
     KvorumError,
 )
+from kvorum_server.auth.permissions import Permissions
 from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.config import Config
 from kvorum_server.gateway import key_browser
@@ -34,6 +35,7 @@ from kvorum_server.gateway.history_browser import (
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import JOB_STATES, KINDS, list_jobs, list_recipes
 from kvorum_server.gateway.statuses import error_status
+from kvorum_server.gateway.viewer import describe_viewer
 from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
 from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
@@ -42,8 +44,9 @@ from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 SCRIPTS = (
-    "api bytes change charts cluster confirm dashboard diff dom editor format history key keys "
-    "leases links login nodes partitions poller recipes versions view vendor/uPlot.iife.min"
+    "api bytes change charts cluster confirm dashboard diff dom drafts editor format history key "
+    "keys leases links login nodes partitions poller queues recipes search text versions view "
+    "viewer vendor/uPlot.iife.min"
 )
 FILES = {
     "/": ("index.html", "text/html"),
@@ -85,9 +88,10 @@ class Dashboard:
     def routes(self) -> list[web.RouteDef]:
         return [
             *(web.get(path, self._same_origin(self._file)) for path in FILES),
+            web.get("/api/viewer", self._same_origin(self._viewer)),
             web.get("/api/cluster", self._api(self._cluster)),
             web.get("/api/keys", self._api(self._keys)),
-            web.get("/api/key", self._api(self._key)),
+            web.get("/api/key", self._api(_key)),
             web.put("/api/key", self._api(self._write)),
             web.delete("/api/key", self._api(self._write)),
             web.get("/api/history", self._api(_history, self._history_client)),
@@ -179,10 +183,7 @@ class Dashboard:
                 raise_http_error(400, str(error))
             except KvorumError as error:
                 raise_http_error(_status_of(error), str(error))
-            # Values may be secrets, which must not stay in the browser's disk cache.
-            return web.json_response(
-                body, headers={**SECURITY_HEADERS, "Cache-Control": "no-store"}
-            )
+            return _uncached(body)
 
         return self._same_origin(handle)
 
@@ -203,6 +204,11 @@ class Dashboard:
         ):
             yield client
 
+    async def _viewer(self, request: web.Request) -> web.Response:
+        identity = self._guard.identity(caller_of(request))
+        viewer = describe_viewer(identity, self._guard.permissions(identity))
+        return _uncached({**viewer, "editing": self._is_editable})
+
     async def _cluster(self, request: web.Request, client: AsyncClient) -> Json:
         identity = self._guard.identity(caller_of(request))
         overview = await cluster_overview(client, self._guard.denial(identity, "members"))
@@ -212,17 +218,17 @@ class Dashboard:
         prefix = _bytes(request, "prefix_base64") or request.query.get("prefix", "").encode()
         after = _bytes(request, "after_base64")
         limit = _integer(request, "limit", 1, KEYS_MAX, default="100")
-        if pattern := _bytes(request, "match_base64"):
-            page = await key_browser.find_keys(client, prefix, pattern, after, limit)
-        else:
-            delimiter = _bytes(request, "delimiter_base64")
-            page = await key_browser.list_keys(client, prefix, delimiter, after, limit)
-        return {**page, "editable": self._is_editable}
+        permissions = self._permissions(request)
+        if text := _bytes(request, "match_base64"):
+            wildcards = bool(request.query.get("wildcards"))
+            return await key_browser.find_keys(
+                client, permissions, prefix, text, after, limit, wildcards=wildcards
+            )
+        delimiter = _bytes(request, "delimiter_base64")
+        return await key_browser.list_keys(client, permissions, prefix, delimiter, after, limit)
 
-    async def _key(self, request: web.Request, client: AsyncClient) -> Json:
-        key = _bytes(request, "key_base64")
-        revision = _integer(request, "revision", 0, default="0")
-        return {**await key_browser.read_key(client, key, revision), "editable": self._is_editable}
+    def _permissions(self, request: web.Request) -> Permissions:
+        return self._guard.permissions(self._guard.identity(caller_of(request)))
 
     def _require_editing(self) -> None:
         if not self._is_editable:
@@ -240,7 +246,9 @@ class Dashboard:
         change = await read_change(client, _bytes(request, "prefix_base64"), spans, signature)
         if not is_undo:
             delimiter = _bytes(request, "delimiter_base64") or b"/"
-            return {**await describe_change(change, delimiter), "editable": self._is_editable}
+            permissions = self._permissions(request)
+            may_write = all(permissions.may_write(written.key) for written in change.keys)
+            return {**await describe_change(client, change, delimiter), "may_write": may_write}
         self._gateway.backend(caller_of(request)).check_credentials(request.path)
         return await undo_change(client, change)
 
@@ -271,6 +279,11 @@ class Dashboard:
         return await key_browser.write_key(client, key, value, revision, keep_ttl=keep_ttl)
 
 
+def _uncached(body: Json) -> web.Response:
+    # Values may be secrets, which must not stay in the browser's disk cache.
+    return web.json_response(body, headers={**SECURITY_HEADERS, "Cache-Control": "no-store"})
+
+
 def _status_of(error: KvorumError) -> int:
     """Return the REST API's status for `error`, reduced to the few statuses that clients of the
     dashboard's API expect.
@@ -281,6 +294,11 @@ def _status_of(error: KvorumError) -> int:
         return 409
     status = error_status(error).http_status
     return status if status in (400, 401, 403, 504) else 503
+
+
+async def _key(request: web.Request, client: AsyncClient) -> Json:
+    revision = _integer(request, "revision", 0, default="0")
+    return await key_browser.read_key(client, _bytes(request, "key_base64"), revision)
 
 
 async def _history(request: web.Request, client: AsyncClient) -> Json:
@@ -299,7 +317,8 @@ async def _recipes(request: web.Request, client: AsyncClient) -> Json:
     name = _bytes(request, "name_base64")
     if view == "queues" and name:
         return await _jobs(request, client, name)
-    return await list_recipes(client, view, name, _bytes(request, "after_base64"))
+    after, match = _bytes(request, "after_base64"), _bytes(request, "match_base64")
+    return await list_recipes(client, view, name, after, match)
 
 
 async def _jobs(request: web.Request, client: AsyncClient, name: bytes) -> Json:

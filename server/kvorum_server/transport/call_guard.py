@@ -9,13 +9,14 @@ the permissions for each of those requests.
 
 import enum
 from collections.abc import Mapping
-from typing import Protocol
+from typing import Protocol, get_args
 
 from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error, Submission
 from kvorum_proto.text.shorten import shorten
 from kvorum_server.auth.auditor import described
 from kvorum_server.auth.permission_checks import authorize_capability
-from kvorum_server.auth.permissions import Capability
+from kvorum_server.auth.permissions import Capability, Permissions
+from kvorum_server.auth.subjects import FIRST_KEY
 from kvorum_server.auth.tokens import Identity, is_renewable
 from kvorum_server.multigroup.access import Access
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -74,6 +75,7 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "/metrics": "status",
     "/api/cluster": "status",
     "/api/leases": "status",
+    "/api/viewer": ANY_USER,
     "/api/keys": ANY_USER,
     "/api/key": ANY_USER,
     "/api/history": ANY_USER,
@@ -179,6 +181,12 @@ class CallGuard:
             return True
         permissions = self._access.known_permissions(identity)
         return permissions is not None and permissions.may_read(key)
+
+    def permissions(self, identity: Identity | None) -> Permissions:
+        """Return what `identity` may do, as far as this node knows."""
+        if not self._access.is_enforced:
+            return Permissions((FIRST_KEY,), (FIRST_KEY,), frozenset(get_args(Capability)))
+        return self._access.known_permissions(identity) or Permissions.of(())
 
     def token(self, identity: Identity | None) -> str:
         """Return a token for requests on behalf of `identity`, or "" if none can be issued."""

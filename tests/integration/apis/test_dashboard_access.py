@@ -1,4 +1,4 @@
-"""The dashboard shows no data after a logout, or after its access has been revoked."""
+"""The dashboard shows no data or draft after a logout, or after its access has been revoked."""
 
 import contextlib
 from collections.abc import AsyncIterator
@@ -9,8 +9,9 @@ from playwright.async_api import Page, expect
 
 from tests.integration.support.browser import chromium
 from tests.integration.support.certificates import serial_of
+from tests.integration.support.dashboard import EDITING, click, confirm, log_in
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
-from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
+from tests.kit.guarded import GuardedCluster, guarded_cluster
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -23,7 +24,7 @@ async def two_tabs(
 ) -> AsyncIterator[tuple[GuardedCluster, list[Page]]]:
     """Yield a cluster, and two tabs that show the value and history of a key to ``team``."""
     expect.set_options(timeout=1000 * WAIT_TIMEOUT_SECONDS)
-    async with chromium() as browser, guarded_cluster(directory, 1) as cluster:
+    async with chromium() as browser, guarded_cluster(directory, 1, options=EDITING) as cluster:
         async with cluster.client() as root:
             await root.put("team/a", SECRET)
         site = f"https://{cluster.nodes[0].address}"
@@ -38,9 +39,7 @@ async def two_tabs(
         for tab in tabs:
             await tab.goto(f"{site}/#/key?key=team/a")
         if not has_certificate:
-            await tabs[0].fill("#user", "team")
-            await tabs[0].fill("#password", PASSWORD)
-            await tabs[0].press("#password", "Enter")
+            await log_in(tabs[0], "team")
         for tab in tabs:
             await expect(tab.locator("#value")).to_have_text(SECRET)
             await tab.get_by_role("button", name="Show history").click()
@@ -66,6 +65,46 @@ async def test_logout_with_a_dead_node_ends_access_in_all_tabs(tmp_path: Path) -
             await root.get("ready")
         await tabs[0].reload()
         await expect_login_form(tabs)
+
+
+async def test_draft_survives_an_expiry_but_not_a_logout_or_another_user(tmp_path: Path) -> None:
+    async with two_tabs(tmp_path) as (_, tabs):
+        first, second = tabs
+        draft = f"{SECRET}, edited"
+
+        async def type_draft() -> None:
+            await click(first, "Edit")
+            await first.get_by_label("Value").fill(draft)
+
+        async def expire() -> None:
+            await first.context.clear_cookies(name="kvorum-session")
+            await expect_login_form(tabs)
+
+        async def expect_no_draft(user: str) -> None:
+            await log_in(second, user)
+            await expect(first.get_by_role("button", name="Edit")).to_be_visible()
+            await expect(first.locator("textarea, #drafts a")).to_have_count(0)
+
+        await type_draft()
+        await expire()
+        await expect(first.locator("#kept")).to_be_visible()
+        await log_in(first, "team")
+        await expect(first.get_by_label("Value")).to_have_value(draft)
+        assert await first.evaluate("localStorage.length + sessionStorage.length") == 0
+
+        await expire()
+        await expect_no_draft("root")
+
+        await type_draft()
+        await click(second, "Log out")
+        await expect_login_form(tabs)
+        await expect_no_draft("root")
+
+        await type_draft()
+        await click(first, "Log out")
+        await confirm(first, "Log out")
+        await expect_login_form(tabs)
+        await expect_no_draft("root")
 
 
 async def test_changed_password_ends_access_in_all_tabs(tmp_path: Path) -> None:

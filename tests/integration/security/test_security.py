@@ -160,6 +160,7 @@ READING_PATHS = ("/api/keys", "/api/key", "/api/history", "/api/change", "/api/r
 PATHS = (
     *READING_PATHS,
     "/api/lease",
+    "/api/viewer",
     "/livez",
     "/readyz",
     "/version",

@@ -1,13 +1,15 @@
 // The view of a bulk change, such as a prefix delete.
 
 import { request } from "./api.js";
-import { escape, nameElement, preview, toBase64Url, unescape } from "./bytes.js";
+import { escape, toBase64Url, unescape } from "./bytes.js";
 import { confirmed, failure, success } from "./confirm.js";
 import { button, byId, definitions, element, note, table, update } from "./dom.js";
 import { counted } from "./format.js";
 import { author, timeOf } from "./history.js";
 import { breadcrumbs } from "./keys.js";
 import { link } from "./links.js";
+import { nameElement, plainName, preview } from "./text.js";
+import { readOnlyNote, viewer } from "./viewer.js";
 
 const TIMEOUT_MS = 600_000;
 
@@ -34,15 +36,22 @@ function seriesKeys({ keys_base64: keys }) {
   if (!keys) return [];
   return [
     element("p", {}, "These were separate writes, so some may be unrelated. The undo writes only these keys:"),
-    element("pre", { class: "series", tabindex: "0" }, keys.map((key) => escape(atob(key))).join("\n")),
+    element("pre", { class: "series", tabindex: "0" }, keys.map((key) => plainName(atob(key)) ?? escape(atob(key))).join("\n")),
   ];
 }
+
+/** Return sentences about the keys that an undo does not write. */
+const skipped = ({ undone, conflicts, leased }, verb) => [
+  undone ? `Already undone: ${counted(undone, "key")}. ` : "",
+  conflicts ? `${verb} ${counted(conflicts, "key")} with a later write. ` : "",
+  leased ? `${verb} ${counted(leased, "key")} with a TTL or a lease. ` : "",
+].join("");
 
 export function openChange({ prefix = "", delimiter, spans, signature }) {
   const query = { prefix_base64: toBase64Url(unescape(prefix)), delimiter_base64: toBase64Url(unescape(delimiter ?? "")), spans, signature };
   const send = (method) => request("api/change", query, { method, signal: AbortSignal.timeout(TIMEOUT_MS) });
   const section = element("section", { id: "change" }, "Loading …");
-  const actions = element("p", { class: "buttons" });
+  const actions = element("div", { class: "buttons" });
   const outcome = element("div", { role: "status" });
 
   async function undo({ count, deleted, folders }) {
@@ -54,11 +63,9 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
     actions.hidden = true;
     update(outcome, element("p", {}, "Undoing …"));
     try {
-      const { reverted, conflicts, leased } = await send("DELETE");
-      update(outcome, success(`Reverted ${counted(reverted, "key")}. `,
-        conflicts ? `Skipped ${counted(conflicts, "key")} with a later write. ` : "",
-        leased ? `Skipped ${counted(leased, "key")} with a TTL or a lease. ` : "",
-        link("keys", { prefix, delimiter }, "Show the keys")));
+      const result = await send("DELETE");
+      update(outcome, success(result.reverted ? `Reverted ${counted(result.reverted, "key")}. ` : "Nothing was written. ",
+        skipped(result, "Skipped"), link("keys", { prefix, delimiter }, "Show the keys")));
     } catch (error) {
       actions.hidden = false;
       update(outcome, failure(`The undo stopped: ${error.message}. Some keys may have been reverted; it is safe to retry.`));
@@ -66,12 +73,16 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
   }
 
   function show(change) {
-    const { first, sample, count, deleted, editable } = change;
-    actions.append(editable ? button("Undo this change", () => undo(change)) : note("This dashboard is read-only. Undo the change with kvorum revert."));
+    const { first, sample, count, deleted, undone, conflicts } = change;
+    if (undone || conflicts) outcome.append(element("p", {}, skipped(change, "An undo skips")));
+    if (undone + conflicts < count) {
+      const isAllowed = viewer.editing && change.may_write;
+      actions.append(isAllowed ? button("Undo this change", () => undo(change)) : readOnlyNote("all of these keys"));
+    }
     section.replaceChildren(
       element("h2", {}, `${count === deleted ? "Deleted" : "Changed"} ${counted(count, "key")}`),
       element("dl", { class: "facts" }, ...definitions({ time: timeOf(first), author: author(first) })),
-      actions, outcome, folderTable(change), table(["key", "before", "after"], sample.map((one) => row(one, delimiter)), "sample"),
+      actions, outcome, folderTable(change), table(["key", "before", "after"], sample.map((one) => row(one, delimiter)), "sample stacked"),
       ...(count > sample.length ? [element("p", {}, note(`And ${counted(count - sample.length, "more key")}.`))] : []),
       ...seriesKeys(change));
   }

@@ -26,7 +26,7 @@ function transactionTable({ transactions, transactions_refusal: denial }) {
   return table(["transaction", "outcome", "age", "partitions", ">locks"], transactions.map((one) => [
     element("code", {}, one.id), one.outcome, duration(one.age_seconds), one.partitions.join(" "),
     integer(one.locks),
-  ]));
+  ]), "stacked");
 }
 
 const archiveLag = ({ location: where, lag_seconds: lag }) =>
@@ -49,14 +49,17 @@ function show(cluster) {
   update(byId("transactions"), transactionTable(cluster));
 }
 
+/** Remove the overview, which the user may not see. */
+export function hideCluster() {
+  latest = { nodes: [] };
+  showNodes([]);
+  for (const id of ["about", "age", "tolerance", "archive", "partitions", "transactions"]) update(byId(id));
+  byId("cluster").className = "denied";
+  update(byId("problems"), element("li", {}, "The cluster's status is hidden, because none of your roles has the capability status."));
+}
+
 function fail(error) {
-  if (error.status === 403) {
-    latest = { nodes: [] };
-    showNodes([]);
-    for (const id of ["about", "age", "tolerance", "archive", "partitions", "transactions"]) update(byId(id));
-    byId("cluster").className = "denied";
-    return showProblems([{ severity: "note", text: `The cluster's status is hidden: ${error.message}.`, remedy: "" }]);
-  }
+  if (error.status === 403) return hideCluster();
   byId("age").textContent = `last updated ${duration((Date.now() - updatedAt) / 1000)} ago`;
   byId("cluster").className = "stale";
   byId("tolerance").textContent = "Fault tolerance: unknown.";
@@ -73,4 +76,4 @@ function fail(error) {
 
 /** Start polling, and return a stop function. */
 export const pollCluster = () =>
-  poll({ load: () => request("api/cluster", {}, { signal: AbortSignal.timeout(TIMEOUT_MS) }), show, fail });
+  poll({ load: () => request("api/cluster", {}, { signal: AbortSignal.timeout(TIMEOUT_MS) }), show, fail }).stop;

@@ -1,6 +1,8 @@
-// Shows the difference between two texts, line by line.
+// Shows the difference between two values, line by line.
 
+import { escapeLines } from "./bytes.js";
 import { element } from "./dom.js";
+import { decoded, formatted, marked } from "./text.js";
 
 const CELLS_MAX = 1_000_000;
 const CONTEXT_LINES = 3;
@@ -25,7 +27,7 @@ function align(before, after) {
 }
 
 /** Return an element with the lines that differ. A text is null if its key is absent. */
-export function difference(oldText, newText) {
+function changedLines(oldText, newText) {
   const [before, after] = [oldText, newText].map((text) => text?.split("\n") ?? []);
   const shorter = Math.min(before.length, after.length);
   let [head, tail] = [0, 0];
@@ -40,5 +42,15 @@ export function difference(oldText, newText) {
     runs.at(-1).text += `${mark} ${line}\n`;
   }
   const names = { "-": "del", "+": "ins", " ": "span" };
-  return element("pre", { class: "difference", tabindex: "0" }, ...runs.map(({ mark, text }) => element(names[mark], {}, text)));
+  return element("pre", { class: "difference", tabindex: "0" }, ...runs.map(({ mark, text }) => element(names[mark], {}, ...marked(text))));
+}
+
+/** Return an element that shows the change from the bytes `before` to `after`. Null means absent. */
+export function difference(before, after) {
+  if (before === after) return element("p", {}, "The value stays the same.");
+  const values = [before, after];
+  const texts = values.map((value) => (value === null ? null : formatted(value).text));
+  // Formatting can hide a difference, such as one of indentation or of line endings.
+  const isHidden = !values.includes(null) && (texts[0] === texts[1] || decoded(before).format !== decoded(after).format);
+  return changedLines(...(isHidden ? values.map(escapeLines) : texts));
 }

@@ -25,8 +25,10 @@ export function table(columns, rows, className = "") {
   const style = (index) => (columns[index].startsWith(">") ? { class: "number" } : {});
   const heads = columns.map((name, index) =>
     element("th", { scope: "col", ...style(index) }, name.replace(">", "")));
-  const lines = rows.map((cells) =>
-    element("tr", {}, ...cells.map((cell, index) => element("td", style(index), ...[cell].flat()))));
+  // On a narrow screen, a table of the class "stacked" shows each cell on its own line, with its label.
+  const cell = (content, index) =>
+    element("td", { "data-label": heads[index].textContent, ...style(index) }, ...[content].flat());
+  const lines = rows.map((cells) => element("tr", {}, ...cells.map(cell)));
   return element("table", { class: className },
     element("thead", {}, element("tr", {}, ...heads)), element("tbody", {}, ...lines));
 }
@@ -41,4 +43,25 @@ export function button(label, onClick) {
   const made = element("button", { type: "button" }, label);
   made.addEventListener("click", onClick);
   return made;
+}
+
+export const textInput = (attributes) =>
+  element("input", { autocomplete: "off", autocapitalize: "off", autocorrect: "off", spellcheck: "false", ...attributes });
+
+/** Return a label with a checkbox, which is its `control`. */
+export function checkbox(text, isChecked, help) {
+  const input = element("input", { type: "checkbox" });
+  input.checked = isChecked;
+  return element("label", { class: "choice", title: help }, input, text);
+}
+
+/** Let `refreshView` call `refresh` for as long as `part` is on the page. */
+export function onRefresh(part, refresh) {
+  part.setAttribute("data-refreshes", "");
+  part.addEventListener("refresh", refresh);
+}
+
+/** Reload the data of all parts of the current view. */
+export function refreshView() {
+  for (const part of document.querySelectorAll("[data-refreshes]")) part.dispatchEvent(new Event("refresh"));
 }

@@ -22,3 +22,6 @@ export const milliseconds = (value) => `${decimal(value)} ms`;
 export const perSecond = (value) => `${decimal(value)}/s`;
 
 export const counted = (count, noun) => `${integer(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+/** Format the age of a job, a queue or a lock request. */
+export const age = (one) => `${one.is_older ? "over " : ""}${duration(one.age)}`;

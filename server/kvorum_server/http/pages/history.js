@@ -1,10 +1,11 @@
 // The retained changes of a key, or of the keys under a prefix.
 
 import { request } from "./api.js";
-import { escape, fromText, nameElement, preview } from "./bytes.js";
-import { element, note, table, update } from "./dom.js";
+import { escape, fromText } from "./bytes.js";
+import { button, element, note, onRefresh, table, update } from "./dom.js";
 import { counted, integer } from "./format.js";
 import { link } from "./links.js";
+import { nameElement, preview } from "./text.js";
 
 const TIME = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "long" });
 
@@ -33,20 +34,32 @@ function row(change, delimiter, showsKey) {
 /** Create the history section. It loads on request, because a node may have to search all retained changes. */
 export function historySection(query, delimiter) {
   const isPrefix = "prefix_base64" in query;
-  const button = element("button", {}, isPrefix ? "Show recent changes" : "Show history");
-  const changes = element("div", { id: "history", class: "wide" });
-  button.addEventListener("click", async () => {
-    update(changes, "Loading …");
-    try {
-      const { events, more, cut } = await request("api/history", { ...query, fold: "" });
-      const columns = [">revision", "time", "author", ...(isPrefix ? ["key"] : []), "value"];
-      const rows = events.map((one) => row(one, delimiter, isPrefix));
-      update(changes, rows.length ? table(columns, rows, "history") : "No changes found.",
-        ...(cut ? [element("p", { class: "failure" }, "The search timed out, so the last bulk change may be incomplete.")] : []),
-        element("p", {}, note(more ? "kvorum history lists the older versions." : "Compaction discards old versions.")));
-    } catch (error) {
-      update(changes, element("p", { class: "failure" }, `Cannot load the history: ${error.message}.`));
-    }
-  });
-  return element("section", {}, element("h2", {}, "History"), button, changes);
+  const opener = button(isPrefix ? "Show recent changes" : "Show history", load);
+  const changes = element("div", { id: "history" });
+  let loads = 0;
+
+  function listing({ events, more, cut }) {
+    const columns = [">revision", "time", "author", ...(isPrefix ? ["key"] : []), "value"];
+    const rows = events.map((one) => row(one, delimiter, isPrefix));
+    return [
+      rows.length ? table(columns, rows, "history stacked") : "No changes found.",
+      ...(cut ? [element("p", { class: "failure" }, "The search timed out, so the last bulk change may be incomplete.")] : []),
+      element("p", {}, note(more ? "kvorum history lists the older versions." : "Compaction discards old versions.")),
+    ];
+  }
+
+  async function load() {
+    const own = (loads += 1);
+    opener.textContent = "Refresh";
+    if (changes.hasChildNodes()) changes.className = "stale";
+    else changes.append("Loading …");
+    const content = await request("api/history", { ...query, fold: "" }).then(listing,
+      (error) => [element("p", { class: "failure" }, `Cannot load the history: ${error.message}.`)]);
+    if (own !== loads) return;
+    changes.className = "";
+    update(changes, ...content);
+  }
+
+  onRefresh(changes, () => loads && load());
+  return element("section", {}, element("h2", {}, "History"), opener, changes);
 }

@@ -1,13 +1,16 @@
 // The key browser: one level of the key hierarchy, a page at a time.
 
 import { request } from "./api.js";
-import { escape, nameElement, preview, toBase64Url, unescape } from "./bytes.js";
-import { byId, element, note, table } from "./dom.js";
+import { escape, toBase64Url, unescape } from "./bytes.js";
+import { byId, checkbox, element, note, table } from "./dom.js";
 import { editor } from "./editor.js";
 import { integer } from "./format.js";
 import { historySection } from "./history.js";
-import { link, pager } from "./links.js";
-import { openView, searchForm } from "./view.js";
+import { link, pager, trail } from "./links.js";
+import { nameSearchForm } from "./search.js";
+import { nameElement, preview } from "./text.js";
+import { openView } from "./view.js";
+import { limitsNote, mayReadAll, viewer } from "./viewer.js";
 
 const PAGE_KEYS = 50;
 const SEARCH_INTERVAL_MS = 30_000;
@@ -26,13 +29,15 @@ export function breadcrumbs(path, delimiter = "/") {
     start = end;
   }
   if (start < path.length) crumbs.push(nameElement(path.slice(start)));
-  return element("p", { class: "breadcrumbs" }, ...crumbs.flatMap((crumb) => [note(" › "), crumb]).slice(1));
+  return trail(...crumbs);
 }
 
 export function openKeys(parameters) {
-  const { prefix = "", delimiter = "/", match = "", after = "" } = parameters;
+  const { prefix = "", delimiter = "/", match = "", wildcards = "", after = "" } = parameters;
   const path = unescape(prefix);
-  const create = editor("New key");
+  const create = editor(path, true);
+  const search = nameSearchForm("keys", { prefix, delimiter, match },
+    { wildcards: checkbox("wildcards", Boolean(wildcards), "Match the whole name after the prefix, with *, ? and [abc].") });
 
   function row(entry) {
     const key = atob(entry.key_base64);
@@ -48,24 +53,25 @@ export function openKeys(parameters) {
 
   const stop = openView({
     interval: match ? SEARCH_INTERVAL_MS : undefined,
-    fixed: [searchForm("keys", { prefix, delimiter, match }), breadcrumbs(path, delimiter), create.element],
-    deniedHint: "Enter a prefix that you may read.",
+    fixed: [search, breadcrumbs(path, delimiter), ...limitsNote("read", viewer.readable, path), create.element],
     load: () => request("api/keys", {
       prefix_base64: toBase64Url(path),
       delimiter_base64: toBase64Url(unescape(delimiter)),
       match_base64: toBase64Url(unescape(match)),
       after_base64: toBase64Url(unescape(after)),
+      wildcards,
       limit: PAGE_KEYS,
     }),
-    render({ items, more, last_base64: last, editable }) {
-      create.offer(editable ? { key: path, value: "", revision: 0 } : null);
+    render({ items, more, cut, last_base64: last }) {
+      create.offer({ value: "", revision: 0 });
       const next = more ? escape(atob(last ?? items.at(-1).key_base64).slice(path.length)) : null;
       return [
-        items.length ? table(["key", "value", ">revision"], items.map(row), "keys") : `No matching keys${more ? " on this page" : ""}.`,
-        pager("keys", parameters, next),
+        items.length ? table(["key", "value", ">revision"], items.map(row), "keys stacked") : `No matching keys${cut ? " so far" : ""}.`,
+        ...(cut ? [element("p", {}, "The search has not finished. It reached ", nameElement(atob(last)))] : []),
+        pager("keys", parameters, next, cut ? "Continue the search" : undefined),
       ];
     },
   });
-  byId("view").append(historySection({ prefix_base64: toBase64Url(path) }, delimiter));
+  if (mayReadAll(path)) byId("view").append(historySection({ prefix_base64: toBase64Url(path) }, delimiter));
   return stop;
 }

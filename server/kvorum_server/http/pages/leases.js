@@ -1,11 +1,14 @@
 // The list of leases, and the view of one lease with its keys.
 
 import { request } from "./api.js";
-import { escape, nameElement } from "./bytes.js";
-import { definitions, element, note, table } from "./dom.js";
+import { escape } from "./bytes.js";
+import { definitions, element, note, table, textInput } from "./dom.js";
 import { duration, integer } from "./format.js";
-import { link, pager } from "./links.js";
-import { openView, searchForm } from "./view.js";
+import { link, pager, trail } from "./links.js";
+import { searchForm } from "./search.js";
+import { nameElement } from "./text.js";
+import { openView } from "./view.js";
+import { viewer } from "./viewer.js";
 
 // Each request reads all leases of the cluster.
 const INTERVAL_MS = 10_000;
@@ -35,15 +38,19 @@ function listing({ leases, more }, parameters) {
     duration(one.ttl_seconds), duration(one.remaining_seconds), integer(one.key_count),
   ]);
   return [
-    rows.length ? table(["lease", ">TTL", ">remaining", ">keys"], rows) : "No leases.",
+    rows.length ? table(["lease", ">TTL", ">remaining", ">keys"], rows, "leases") : "No leases.",
     pager("leases", parameters, more ? leases.at(-1).id : null),
   ];
 }
 
 export function openLeases(parameters) {
   const { lease = "", after = "" } = parameters;
+  const input = textInput({ id: "lease", value: lease });
   return openView({
-    fixed: [searchForm("leases", { lease })],
+    fixed: [
+      searchForm("leases", () => ({ lease: input.value }), element("label", {}, "lease", input)),
+      ...(lease ? [trail(...(viewer.status ? [link("leases", {}, "All leases")] : []), element("code", {}, lease))] : []),
+    ],
     deniedHint: "Enter the id of a lease whose keys you may read.",
     interval: INTERVAL_MS,
     load: () => (lease ? request("api/lease", { lease }) : request("api/leases", after ? { after } : {})),

@@ -1,46 +1,78 @@
 // Handles logins and logouts, and clears the page when its access ends.
 
 import { postJson } from "./api.js";
-import { byId } from "./dom.js";
+import { confirmed } from "./confirm.js";
+import { byId, element } from "./dom.js";
+import { drafts } from "./drafts.js";
 
+// The part of the login token that scripts can read. A viewer with a certificate has none.
 const SESSION_COOKIE = "kvorum-session";
+// Changes with each logout, so that other tabs can distinguish a logout from an expiry. Like the
+// login, and unlike the browser's storage, a cookie is shared by all ports of a host.
+const LOGOUT_COOKIE = "kvorum-logout";
 const CHECK_MS = 500;
 
-/** Return the part of the login token that scripts can read. A viewer with a certificate has none. */
-const session = () => document.cookie.split("; ").find((cookie) => cookie.startsWith(`${SESSION_COOKIE}=`));
+const cookie = (name) => document.cookie.split("; ").find((one) => one.startsWith(`${name}=`));
 
 function deleteSession() {
+  document.cookie = `${LOGOUT_COOKIE}=${Date.now()}; path=/; samesite=strict`;
   // A proxy may have changed the cookie's path to any prefix of the page's path.
   for (let end = 1; end <= location.pathname.length; end++)
     document.cookie = `${SESSION_COOKIE}=; max-age=0; path=${location.pathname.slice(0, end)}`;
 }
 
-/** Handle logins and logouts. When access ends, call `stop`, and replace all data with the login form. */
-export function handleLogins(stop) {
+/**
+ * Call `start` now and after each login. When access ends, call the function that `start` returned,
+ * and replace all data with the login form. The page is never reloaded, which would lose the drafts.
+ */
+export function handleLogins(start) {
+  const blank = document.querySelector("main").cloneNode(true);
+  let session = cookie(SESSION_COOKIE);
+  let logout = cookie(LOGOUT_COOKIE);
+  let stop = start();
+
   function endAccess() {
     if (!byId("login").hidden) return;
     stop();
     document.querySelector("main").remove();
-    byId("about").textContent = byId("age").textContent = "";
+    byId("about").textContent = byId("age").textContent = byId("viewer").textContent = "";
     byId("logout").hidden = true;
+    byId("kept").hidden = !drafts.size;
     byId("login").hidden = false;
     byId("user").focus();
   }
 
-  // All tabs share the cookie, so this also notices their logins and logouts, and its expiry.
-  let known = session();
+  function beginAccess() {
+    byId("login").reset();
+    byId("login").hidden = true;
+    byId("login").after(blank.cloneNode(true));
+    byId("refusal").textContent = "";
+    byId("logout").hidden = false;
+    stop = start();
+  }
+
+  function discardDrafts() {
+    drafts.clear();
+    byId("kept").hidden = true;
+  }
+
+  // All tabs share the cookies, so this also notices their logins and logouts, and the expiry.
   function checkSession() {
-    if (session() === known) return;
-    known = session();
-    if (known) location.reload();
-    else endAccess();
+    if (cookie(SESSION_COOKIE) === session && cookie(LOGOUT_COOKIE) === logout) return;
+    if (cookie(LOGOUT_COOKIE) !== logout) discardDrafts();
+    session = cookie(SESSION_COOKIE);
+    logout = cookie(LOGOUT_COOKIE);
+    endAccess();
+    if (session) beginAccess();
   }
 
   setInterval(checkSession, CHECK_MS);
   document.addEventListener("visibilitychange", checkSession);
   window.addEventListener("unauthenticated", endAccess);
-  byId("logout").hidden = !known;
-  byId("logout").addEventListener("click", () => {
+  byId("discard").addEventListener("click", discardDrafts);
+  byId("logout").hidden = !session;
+  byId("logout").addEventListener("click", async () => {
+    if (drafts.size && !await confirmed("Log out?", "Log out", element("p", {}, "The text that you have not saved is discarded."))) return;
     deleteSession();
     checkSession();
   });
@@ -49,8 +81,8 @@ export function handleLogins(stop) {
     byId("refusal").textContent = "";
     try {
       await postJson("login", { user: byId("user").value, password: byId("password").value });
-      known = session();
-      location.reload();
+      checkSession();
+      if (!byId("login").hidden) beginAccess();  // the new token can equal the previous one
     } catch (error) {
       byId("refusal").textContent = error.message;
     }

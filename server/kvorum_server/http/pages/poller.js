@@ -4,20 +4,24 @@ const INTERVAL_MS = 2000;
 // Each rejection is a line in the audit log, so a rejected request is retried only once a minute.
 const REJECTED_INTERVAL_MS = 60_000;
 
-/** Call `load` repeatedly and pass its result to `show`, or its error to `fail`. Return a stop function. */
+/**
+ * Call `load` repeatedly and pass its result to `show`, or its error to `fail`. Return the functions
+ * `stop`, and `refresh`, which loads immediately. Both discard the result of a request in flight.
+ */
 export function poll({ load, show, fail, interval = INTERVAL_MS }) {
-  let isStopped = false;
-  async function run() {
-    if (isStopped) return;
-    let delay = interval;
+  let round = 0;
+  async function run(own) {
+    const isCurrent = () => own === round;
+    if (!isCurrent()) return;
+    let delay = document.hidden ? INTERVAL_MS : interval;
     if (!document.hidden) {
-      await load().then((result) => isStopped || show(result), (error) => {
+      await load().then((result) => isCurrent() && show(result), (error) => {
         if (error.status === 403) delay = REJECTED_INTERVAL_MS;
-        if (!isStopped) fail(error);
+        if (isCurrent()) fail(error);
       });
     }
-    setTimeout(run, delay);
+    setTimeout(run, delay, own);
   }
-  run();
-  return () => { isStopped = true; };
+  run(round);
+  return { stop: () => { round += 1; }, refresh: () => run(round += 1) };
 }

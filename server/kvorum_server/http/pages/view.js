@@ -1,7 +1,6 @@
 // The parts that the views of keys, locks, elections, queues and leases share.
 
-import { byId, element, update } from "./dom.js";
-import { href } from "./links.js";
+import { byId, element, onRefresh, update } from "./dom.js";
 import { poll } from "./poller.js";
 
 /**
@@ -13,7 +12,7 @@ export function openView({ fixed, load, render, deniedHint = "", interval }) {
   const results = element("div", { id: "results" });
   byId("view").replaceChildren(...fixed, status, results);
   let hasShownData = false;
-  return poll({
+  const { stop, refresh } = poll({
     load,
     interval,
     show(result) {
@@ -30,16 +29,6 @@ export function openView({ fixed, load, render, deniedHint = "", interval }) {
       results.className = "stale";
     },
   });
-}
-
-/** Create a form that opens `view` with new parameters. `fields` has their current values. */
-export function searchForm(view, fields) {
-  const labels = Object.entries(fields).map(([name, value]) => element("label", {}, name,
-    element("input", { id: name, name, value, autocomplete: "off", autocapitalize: "off", spellcheck: "false" })));
-  const form = element("form", { class: "search" }, ...labels, element("button", {}, "Show"));
-  form.addEventListener("submit", (event) => {
-    event.preventDefault();
-    location.hash = href(view, Object.fromEntries(new FormData(form)));
-  });
-  return form;
+  onRefresh(results, refresh);
+  return stop;
 }

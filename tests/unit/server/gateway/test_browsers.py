@@ -6,8 +6,11 @@ from base64 import b64decode
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from kvorum import AsyncClient
+from kvorum_server.auth.permissions import Permissions
+from kvorum_server.gateway import key_browser, recipe_browser
 from kvorum_server.gateway.key_browser import PREVIEW_BYTES, ROWS_MAX, encode
 from kvorum_server.gateway.recipe_browser import NAMES_MAX, list_recipes
 from tests.kit.cluster import eventually
@@ -75,6 +78,43 @@ async def test_invalid_login_and_future_revision_have_status_400(tmp_path: Path)
         for body, charset in (('{"user": "a", "password": "\\ud800"}', "utf-8"), ("{}", "unknown")):
             headers = {"Content-Type": f"application/json; charset={charset}"}
             assert (await http.post("/login", data=body, headers=headers)).status == 400
+
+
+async def test_partly_readable_prefix_is_listed_in_pages(tmp_path: Path) -> None:
+    reader = Permissions((b"a/", b"a/c/2", b"a/e", b"a/e\x00", b"a/\xff"), (), frozenset())
+    async with local_node(tmp_path) as node, AsyncClient(node.config.listen) as kv:
+        keys = (b"a/", b"a/b/1", b"a/b/2", b"a/c/1", b"a/c/2", b"a/d/1", b"a/e", b"a/\xff", b"b")
+        await kv.put_many(dict.fromkeys(keys, ""))
+        for delimiter, after, expected, more in (
+            (b"/", b"", [b"a/", b"a/b/", b"a/c/"], True),
+            (b"/", b"b/", [b"a/c/", b"a/e", b"a/\xff"], False),
+            (b"", b"b/2", [b"a/c/1", b"a/e", b"a/\xff"], False),
+        ):
+            page = await key_browser.list_keys(kv, reader, b"a/", delimiter, after, 3)
+            assert [b64decode(row["key_base64"]) for row in page["items"]] == expected
+            assert page["more"] == more
+
+
+async def test_search_that_runs_out_of_time_can_be_continued(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_browser, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(key_browser, "SEARCH_STEP_KEYS", 2)
+    monkeypatch.setattr(recipe_browser, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(recipe_browser, "SEARCH_STEP_NAMES", 2)
+    reader = Permissions((b"\x01",), (), frozenset())
+    async with local_node(tmp_path) as node, AsyncClient(node.config.listen) as kv:
+        for name in "abc":
+            await kv.put(f"k/{name}", "")
+            await kv.queue(name).put("")
+        first = await key_browser.find_keys(kv, reader, b"k/", b"c", b"", 5, wildcards=False)
+        assert (first["items"], first["cut"], first["last_base64"]) == ([], True, encode(b"k/b"))
+        last = await key_browser.find_keys(kv, reader, b"k/", b"c", b"b", 5, wildcards=False)
+        assert (len(last["items"]), last["more"]) == (1, False)
+        first = await list_recipes(kv, "queues", b"", b"", b"c")
+        assert (first["recipes"], first["cut"]) == ([], True)
+        last = await list_recipes(kv, "queues", b"", b64decode(first["next_base64"]), b"c")
+        assert (len(last["recipes"]), last["next_base64"]) == (1, None)
 
 
 async def test_leases_are_listed_in_pages(tmp_path: Path) -> None:

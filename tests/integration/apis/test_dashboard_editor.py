@@ -1,0 +1,106 @@
+"""The dashboard's editor writes what was typed, and does not lose it."""
+
+from pathlib import Path
+
+import pytest
+from playwright.async_api import expect
+
+from tests.integration.support.dashboard import EDITING, MARKUP, click, confirm, dashboard, follow
+
+pytestmark = pytest.mark.timeout(180)
+
+
+async def test_editor_writes_only_the_revision_that_it_showed(tmp_path: Path) -> None:
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        value = page.get_by_label("Value")
+        await kv.put("k", "old")
+        await page.goto("#/key?key=k")
+        await click(page, "Show history")
+        await click(page, "Edit")
+        await kv.put("k", b"theirs\r\n\xff")
+        await expect(page.locator("#value")).to_contain_text("theirs")
+        await expect(page.locator("#history")).to_contain_text("theirs")
+        await click(page, "Save")
+        await expect(page.locator(".editor")).to_contain_text("nothing was written")
+        await click(page, "Cancel")
+        await click(page, "Edit")
+        await value.press("Control+End")
+        await page.keyboard.type("mine")
+        await click(page, "Save")
+        await expect(page.locator("#value")).to_contain_text("mine")
+        assert [item.value async for item in kv.scan(prefix="k")] == [b"theirs\r\n\xffmine"]
+        await click(page, "Edit")
+        await click(page, "Delete")
+        await confirm(page, "Delete")
+        await expect(page.locator("#results")).to_have_text("This key does not exist.")
+
+
+async def test_draft_survives_other_views_and_conflicts(tmp_path: Path) -> None:
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        value, drafts = page.get_by_label("Value"), page.locator("#drafts a")
+        await kv.put(MARKUP, "old")
+        await page.goto(f"#/key?key={MARKUP}")
+        await click(page, "Edit")
+        await value.fill("mine")
+        await follow(page, "Keys")
+        await click(page, "New key")
+        await page.get_by_label("Key", exact=True).fill("ready")
+        await value.fill("second")
+        await click(page, "Save")
+        await expect(page.locator(".editor")).to_contain_text("already exists")
+        await follow(page, "Locks")
+        await expect(drafts).to_have_text([MARKUP, "a new key"])
+
+        async with page.expect_event("dialog") as opened:
+            await page.evaluate("setTimeout(() => location.reload())")
+        await (await opened.value).dismiss()
+
+        await follow(page, "a new key")
+        await expect(page.get_by_label("Key", exact=True)).to_have_value("ready")
+        await click(page, "Cancel")
+        await confirm(page, "Cancel")
+        await expect(value).to_have_value("second")
+        await click(page, "Cancel")
+        await confirm(page, "Discard")
+
+        await kv.put(MARKUP, "theirs")
+        await drafts.click()
+        await click(page, "Save")
+        await click(page, "Review and overwrite")
+        await expect(page.locator("dialog :is(del, ins)")).to_have_text(["- theirs", "+ mine"])
+        await kv.delete(MARKUP)
+        await confirm(page, "Overwrite")
+        await expect(page.locator("#results")).to_have_text("This key does not exist.")
+        await expect(value).to_be_enabled()
+        await click(page, "Review and overwrite")
+        await expect(page.get_by_role("dialog")).to_contain_text("was deleted")
+        await confirm(page, "Overwrite")
+        await expect(page.locator("#value")).to_have_text("mine")
+        await follow(page, "Locks")
+        await expect(page.locator("#results")).to_contain_text("No locks")
+        await expect(drafts).to_have_count(0)
+
+
+async def test_new_key_has_the_name_as_typed_unless_escapes_are_chosen(tmp_path: Path) -> None:
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        name, save = page.get_by_label("Key", exact=True), page.get_by_role("button", name="Save")
+        await page.goto("#/keys?prefix=cfg/")
+        await click(page, "New key")
+        await page.get_by_label("Value").fill("a\\tb")
+        await save.click()
+        await expect(page.get_by_role("dialog")).to_contain_text("would be cfg/")
+        await confirm(page, "Cancel")
+        await name.fill("cfg/C:\\new\\table")
+        await save.click()
+        await expect(page.locator(".breadcrumbs")).to_contain_text("C:\\new\\table")
+
+        await follow(page, "cfg/")
+        await click(page, "New key")
+        await name.fill("cfg/\\q")
+        await page.get_by_label("Escapes in the name").check()
+        await expect(save).to_be_disabled()
+        await name.fill("cfg/\\xff\\n")
+        await save.click()
+        await expect(page.locator(".breadcrumbs .escape")).to_have_text("\\xff\\n")
+        stored = {item.key: item.value async for item in kv.scan(prefix="cfg/")}
+        assert stored == {b"cfg/C:\\new\\table": b"a\\tb", b"cfg/\xff\n": b""}
