@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
+from kvorum._operations import RecipeKey
 from tests.integration.support.browser import chromium
 from tests.integration.support.dashboard import MARKUP, TIMEOUT_MS
 from tests.kit.cluster import running_cluster
@@ -45,6 +46,7 @@ async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
 
         await expect(page.locator("#tolerance")).to_contain_text("tolerates 1 more node failure.")
         await expect(page.locator("#tolerance")).to_contain_text("Undo reaches back to 20")
+        await kv.put(RecipeKey(b"\x00lock\x00{stuck}\x00%016x" % 2), "a holder that never releases")
         third.kill()
         await expect(page.locator("#tolerance")).to_contain_text("failure can stop writes")
         problems = page.locator("#problems")
@@ -62,6 +64,8 @@ async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
         await keys.get_by_role("link").click()
         await expect(page.locator("#value")).to_have_text("<b>text</b>")
         await expect(keys).to_contain_text("may be out of date")
+        await page.get_by_role("link", name="Locks").click()
+        await expect(keys.locator("td[data-label=age]")).to_have_text("unknown")
         first.kill()
         await expect(problems).to_contain_text("which served this page, is not responding")
         assert errors == []

@@ -30,7 +30,11 @@ async def test_editor_writes_only_the_revision_that_it_showed(tmp_path: Path) ->
         await expect(page.locator("#value")).to_contain_text("mine")
         assert [item.value async for item in kv.scan(prefix="k")] == [b"theirs\r\n\xffmine"]
         await click(page, "Edit")
+        await kv.put("k", "latest")
         await click(page, "Delete")
+        await confirm(page, "Delete")
+        await click(page, "Review and delete")
+        await expect(page.locator("dialog del")).to_have_text("- latest")
         await confirm(page, "Delete")
         await expect(page.locator("#results")).to_have_text("This key does not exist.")
 

@@ -22,13 +22,12 @@ export function update(parent, ...children) {
 
 /** Create a table from arrays of cell contents. A column whose name starts with ">" is numeric. */
 export function table(columns, rows, className = "") {
-  const style = (index) => (columns[index].startsWith(">") ? { class: "number" } : {});
-  const heads = columns.map((name, index) =>
-    element("th", { scope: "col", ...style(index) }, name.replace(">", "")));
+  const labels = columns.map((name) => name.replace(">", ""));
   // On a narrow screen, a table of the class "stacked" shows each cell on its own line, with its label.
-  const cell = (content, index) =>
-    element("td", { "data-label": heads[index].textContent, ...style(index) }, ...[content].flat());
-  const lines = rows.map((cells) => element("tr", {}, ...cells.map(cell)));
+  const style = (index) => ({ "data-label": labels[index], ...(columns[index].startsWith(">") ? { class: "number" } : {}) });
+  const heads = labels.map((label, index) => element("th", { scope: "col", ...style(index) }, label));
+  const lines = rows.map((cells) =>
+    element("tr", {}, ...cells.map((cell, index) => element("td", style(index), ...[cell].flat()))));
   return element("table", { class: className },
     element("thead", {}, element("tr", {}, ...heads)), element("tbody", {}, ...lines));
 }

@@ -4,7 +4,7 @@ import { request, write, writeFailure } from "./api.js";
 import { ESCAPES_HELP, escape, escapeLines, toArray, toBase64Url, typedBytes } from "./bytes.js";
 import { confirmed, failure } from "./confirm.js";
 import { difference } from "./diff.js";
-import { button, checkbox, element, note, textInput } from "./dom.js";
+import { button, checkbox, element, note, textInput, update } from "./dom.js";
 import { drafts, showDrafts } from "./drafts.js";
 import { href } from "./links.js";
 import { decoded, nameElement, plainName } from "./text.js";
@@ -67,8 +67,8 @@ function form(fragment, draft, close) {
     try {
       await write("api/key", { key_base64: toBase64Url(key), revision }, { method, body: method === "PUT" ? toArray(value) : null });
     } catch (error) {
-      const isConflict = error.status === 409 && method === "PUT" && !draft.isNew;
-      problem.replaceChildren(failure(writeFailure(error)), ...(isConflict ? [button("Review and overwrite", overwrite)] : []));
+      const retry = button(method === "PUT" ? "Review and overwrite" : "Review and delete", () => review(method));
+      problem.replaceChildren(failure(writeFailure(error)), ...(error.status === 409 && !draft.isNew ? [retry] : []));
       fields.disabled = false;
       return;
     }
@@ -86,14 +86,17 @@ function form(fragment, draft, close) {
     await send("PUT", draft.revision);
   }
 
-  async function overwrite() {
+  /** After a conflict, show what the write would replace, and repeat it if the user confirms. */
+  async function review(method) {
     try {
       const { item } = await request("api/key", { key_base64: toBase64Url(draft.key) });
-      const { value } = contentOf(draft);
-      if (value === null || !fields.isConnected) return;
+      const isPut = method === "PUT";
+      if (!fields.isConnected || (isPut && obstacleOf(draft))) return;
+      if (!item && !isPut) return update(problem, failure("The key is already deleted."));
       const state = item ? `The key was written at revision ${item.revision}.` : "The key was deleted or has expired. It is created without a TTL.";
-      if (await confirmed("Overwrite the other change?", "Overwrite", element("p", {}, state),
-        difference(item && atob(item.value_base64), value))) await send("PUT", item?.revision ?? 0);
+      const change = difference(item && atob(item.value_base64), isPut ? contentOf(draft).value : null);
+      if (await confirmed("Replace the other change?", isPut ? "Overwrite" : "Delete", element("p", {}, state), change))
+        await send(method, item?.revision ?? 0);
     } catch (error) {
       problem.firstChild.textContent = `Cannot read the current value: ${error.message}.`;
     }

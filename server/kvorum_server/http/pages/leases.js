@@ -38,7 +38,7 @@ function listing({ leases, more }, parameters) {
     duration(one.ttl_seconds), duration(one.remaining_seconds), integer(one.key_count),
   ]);
   return [
-    rows.length ? table(["lease", ">TTL", ">remaining", ">keys"], rows, "leases") : "No leases.",
+    rows.length ? table(["lease", ">TTL", ">remaining", ">keys"], rows, "leases stacked") : "No leases.",
     pager("leases", parameters, more ? leases.at(-1).id : null),
   ];
 }

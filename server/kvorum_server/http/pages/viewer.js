@@ -46,7 +46,7 @@ function describeRange([start, end]) {
 
 /** Return a paragraph that names the `ranges` in which the user may `verb`, unless they cover `prefix`. */
 export function limitsNote(verb, ranges, prefix) {
-  if (covers(ranges, rangeOfPrefix(prefix))) return [];
+  if (covers(ranges, rangeOfPrefix("")) || covers(ranges, rangeOfPrefix(prefix))) return [];
   if (!ranges.length) return [element("p", { class: "limits" }, note(`Your roles may not ${verb} any key.`))];
   const names = ranges.slice(0, RANGES_SHOWN_MAX).flatMap((range) => [", ", ...describeRange(range)]).slice(1);
   const rest = ranges.length > RANGES_SHOWN_MAX ? ` and ${ranges.length - RANGES_SHOWN_MAX} more` : "";
