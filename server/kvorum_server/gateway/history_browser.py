@@ -9,7 +9,14 @@ from itertools import count
 from typing import NamedTuple
 
 from kvorum import AsyncClient, Event, InvalidRequest, Item
-from kvorum_server.gateway.key_browser import PREVIEW_BYTES, READ_SECONDS, ROWS_MAX, encode, preview
+from kvorum_server.gateway.key_browser import (
+    PREVIEW_BYTES,
+    READ_SECONDS,
+    ROWS_MAX,
+    SEARCH_SECONDS,
+    encode,
+    preview,
+)
 from kvorum_server.gateway.overview import Json
 from kvorum_server.gateway.sdk import (
     INT64_MAX,
@@ -25,7 +32,6 @@ from kvorum_server.gateway.sdk import (
     key_or_prefix,
 )
 
-SEARCH_SECONDS = 10.0
 SAMPLE_KEYS = 20
 FOLDERS_MAX = 1000
 COMPARED_KEYS_MAX = 64

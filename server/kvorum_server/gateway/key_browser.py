@@ -31,8 +31,8 @@ from kvorum_server.types import TO_THE_END
 READ_SECONDS = 2.0
 """The timeout of one read. It is short, so that the page stays usable without a quorum."""
 PREVIEW_BYTES = 200
-SEARCH_SECONDS = 3.0
-"""The time after which a search by name returns what it has found."""
+SEARCH_SECONDS = 10.0
+"""The time after which a search returns what it has found."""
 SEARCH_STEP_KEYS = 2000
 PATTERN_BYTES_MAX = 256
 ROWS_MAX = 100

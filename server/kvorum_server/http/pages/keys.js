@@ -13,7 +13,6 @@ import { openView } from "./view.js";
 import { limitsNote, mayReadAll, viewer } from "./viewer.js";
 
 const PAGE_KEYS = 50;
-const SEARCH_INTERVAL_MS = 30_000;
 const BREADCRUMBS_MAX = 20;
 
 /** Return links to the levels above `path`, followed by its last part. `delimiter` is escaped. */
@@ -52,7 +51,7 @@ export function openKeys(parameters) {
   }
 
   const stop = openView({
-    interval: match ? SEARCH_INTERVAL_MS : undefined,
+    isSearch: Boolean(match),
     fixed: [search, breadcrumbs(path, delimiter), ...limitsNote("read", viewer.readable, path), create.element],
     load: () => request("api/keys", {
       prefix_base64: toBase64Url(path),

@@ -13,7 +13,6 @@ import { openView } from "./view.js";
 const KINDS = {
   lock: "lock", read_write_lock: "read-write lock", semaphore: "semaphore", election: "election",
 };
-const SEARCH_INTERVAL_MS = 10_000;
 
 function stateCell({ state, mode, lease }) {
   const text = element("span", { class: state.endsWith("waiting") ? "" : "active" }, mode ? `${state} (${mode})` : state);
@@ -58,7 +57,7 @@ export function openRecipes(parameters, view) {
     ],
   };
   return openView({
-    interval: match ? SEARCH_INTERVAL_MS : undefined,
+    isSearch: Boolean(match),
     fixed: [name ? trail(link(view, {}, `All ${view}`), nameElement(unescape(name))) : nameSearchForm(view, { match })],
     ...(view === "queues" && name ? jobs : names),
   });

@@ -7,7 +7,7 @@ import { poll } from "./poller.js";
  * Replace the current view with the elements `fixed` and the polled results of `load`, which
  * `render` converts to elements. `deniedHint` follows a permission error. Return a stop function.
  */
-export function openView({ fixed, load, render, deniedHint = "", interval }) {
+export function openView({ fixed, load, render, deniedHint = "", interval, isSearch }) {
   const status = element("p", { id: "status", role: "status" }, "Loading …");
   const results = element("div", { id: "results" });
   byId("view").replaceChildren(...fixed, status, results);
@@ -15,6 +15,7 @@ export function openView({ fixed, load, render, deniedHint = "", interval }) {
   const { stop, refresh } = poll({
     load,
     interval,
+    isSearch,
     show(result) {
       hasShownData = true;
       status.textContent = status.className = results.className = "";
