@@ -1,8 +1,7 @@
 """The client-side state of watches: positions, streams and buffered events. No I/O.
 
-Any replica can resume a feed: the client requests all events from the revision of the feed's
-position, and skips those that it already has. Progress notifications advance an idle feed, so that
-compaction does not overtake the feed.
+Any replica can resume a feed from its `WatchPosition`. Progress notifications advance an idle feed,
+so that compaction does not overtake the feed.
 
 `watch_registry` assigns feeds to streams.
 """
@@ -18,6 +17,7 @@ from kvorum._core.results import event_of
 from kvorum._errors import KvorumError
 from kvorum._types import Event
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchFrame, WatchProgress
+from kvorum_proto.wire.watch_position import WatchPosition, count_at_last_revision
 
 EVENT_OVERHEAD_BYTES = 250
 """The approximate memory that an event uses in addition to its encoded size."""
@@ -84,31 +84,25 @@ class Reader:
             self.wanted.set_result(None)
 
 
-class Feed:
+class Feed(WatchPosition):
     __slots__ = (
         "carrier",
         "create",
-        "group",
         "number",
         "read",
         "read_revision",
         "reader",
         "received",
         "received_at",
-        "revision",
-        "seen",
-        "skip",
         "start",
     )
 
     def __init__(self, create: WatchCreate, reader: Reader, now: float) -> None:
         assert create.from_revision > 0, "a feed needs a start revision"
+        super().__init__(create.group, create.from_revision)
         self.create = create
-        self.group = create.group
         self.reader = reader
-        self.revision = self.start = create.from_revision
-        self.seen = 0
-        """The number of events received at `revision`."""
+        self.start = create.from_revision
         self.received = 0
         self.read = 0
         """The number of received events that were read. It is separate from `received`, because
@@ -120,8 +114,6 @@ class Feed:
         """The stream that serves this feed, or None while the feed is unassigned."""
         self.number = 0
         """The id of this feed on that stream."""
-        self.skip = 0
-        """The number of events at `revision` that a resumed feed will receive a second time."""
         self.received_at = now
         """When the serving node last sent a message."""
 
@@ -139,32 +131,30 @@ class Feed:
 
         Raise `ProtocolViolation` if they are not in revision order.
         """
+        revision = self.revision
         for message in messages:
-            revision = message.item.mod_revision
-            # A resumed feed must receive all repeated events before any later revision.
-            misses_repeats = self.skip > 0 and revision > self.revision
-            if revision < self.revision or misses_repeats:
-                raise ProtocolViolation(
-                    f"the node sent an event of revision {revision} out of order; the watch is at "
-                    f"revision {self.revision}"
-                )
-            if self.skip:
-                self.skip -= 1
-                continue
-            if revision > self.revision:
-                self.revision = revision
-                self.seen = 0
-            self.seen += 1
-            self.received += 1
+            earlier, revision = revision, message.item.mod_revision
+            if revision < earlier:
+                raise _out_of_order(revision, earlier)
+        if self.repeats:
+            messages = self.drop_repeats(messages)
+        if not messages:
+            return
+        if self.repeats:  # a resumed feed must receive all repeats before any later revision
+            raise _out_of_order(revision, self.revision)
+        self.record(revision, count_at_last_revision(messages))
+        self.received += len(messages)
+        for message in messages:
             size = message.ByteSize() + EVENT_OVERHEAD_BYTES
             self.reader.size_bytes += size
             self.reader.events.append((self, self.reader.event_of(message), size))
 
-    def advance(self, revision: int) -> None:
-        """Record that all events up to `revision` were received."""
-        if revision >= self.revision:
-            self.revision = revision + 1
-            self.seen = self.skip = 0
+
+def _out_of_order(revision: int, reached: int) -> ProtocolViolation:
+    return ProtocolViolation(
+        f"the node sent an event of revision {revision} out of order; the watch is at revision "
+        f"{reached}"
+    )
 
 
 class NodeFeeds:
@@ -220,7 +210,7 @@ class NodeFeeds:
         self.link.last_id += 1
         feed.carrier = self
         feed.number = self.link.last_id
-        feed.skip = feed.seen
+        feed.resume()
         self.feeds[feed.number] = self.created[feed.number] = feed
 
     def release(self, feed: Feed) -> None:
@@ -243,7 +233,7 @@ class NodeFeeds:
         # Ignore a notification that the node sent before it received the request for `feed`.
         if notification is not None and feed.number <= notification.newest_watch:
             feed.received_at = self.received_at
-            feed.advance(notification.revision)
+            feed.advance(notification.revision + 1)
 
     def record_progress(self, notification: WatchProgress) -> None:
         last = self.progress.get(notification.group)

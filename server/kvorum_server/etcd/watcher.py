@@ -11,16 +11,11 @@ from typing import Final, Protocol
 from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.kv_pb2 import WatchEvent
+from kvorum_proto.wire.watch_position import revision_of
 from kvorum_server.config import Config
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
-from kvorum_server.gateway.subscription import (
-    EventBatch,
-    EventEncoder,
-    Subscriber,
-    Subscription,
-    revision_of,
-)
+from kvorum_server.gateway.subscription import EventBatch, EventEncoder, Subscriber, Subscription
 from kvorum_server.kv.watches.watch import JOINED_BYTES_MAX
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES
 from kvorum_server.transport.status import Status
@@ -149,7 +144,7 @@ class Watcher:
         self._is_attached = self._is_admitted = False
         self.subscription.detach()
         if self._batches:
-            self._position.rewind(revision_of(self._batches[0].events[0]))
+            self._position.move_to(revision_of(self._batches[0].events[0]))
         self._batches = []
         self._size = 0
         self._buffers.resize(self, 0)

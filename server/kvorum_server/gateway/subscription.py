@@ -4,18 +4,18 @@ Events normally come from this node's own replicas, and are encoded only once fo
 ``WatchRelay`` covers the partitions without a current replica on this node.
 
 Events are not buffered for a slow subscriber. A subscriber that cannot accept more is *detached*,
-and only its ``Position`` in each partition is kept. When the subscriber has capacity again, it
+and only its ``WatchPosition`` in each partition is kept. When the subscriber has capacity again, it
 calls ``attach`` and receives the missed events from the partition's stored history.
 """
 
 import asyncio
-from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol, cast
 
 from kvorum import Busy, KvorumError, LimitExceeded, TooStale, Unavailable
 from kvorum_proto.command_pb2 import BUSY, Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
+from kvorum_proto.wire.watch_position import WatchPosition, count_at_last_revision, revision_of
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.events import Watched
@@ -42,10 +42,6 @@ def has_leader_contact(manager: ReplicaManager, group: int) -> bool:
     return replica.consensus.has_leader_contact and not replica.consensus.rebuilding
 
 
-def revision_of(event: WatchEvent) -> int:
-    return event.item.mod_revision
-
-
 class EventBatch:
     """Consecutive events of one partition, and their encoding for clients."""
 
@@ -53,7 +49,7 @@ class EventBatch:
         self.events = events
         self.encoded = encoded
         self.last_revision = revision_of(events[-1])
-        self.last_count = len(events) - bisect_left(events, self.last_revision, key=revision_of)
+        self.last_count = count_at_last_revision(events)
         """The number of events at ``last_revision``."""
         self.parts: dict[int, tuple[EventBatch, EventBatch]] = {}
         """The cached results of ``EventEncoder.split``, by count."""
@@ -128,37 +124,6 @@ class Subscriber(Protocol):
     def failed(self, error: KvorumError) -> None:
         """Handle the `error` that ended the watch. No more events follow."""
         ...
-
-
-class Position:
-    """The progress of a watch in one partition.
-
-    All events before ``revision`` have been delivered. ``seen`` is the number of delivered events
-    that have exactly that revision.
-    """
-
-    def __init__(self, group: int, revision: int) -> None:
-        self.group = group
-        self.revision = revision
-        self.seen = 0
-        self.to_skip = 0
-        """The number of upcoming events to discard because they were already delivered.
-
-        A resumed watch restarts at the first event of a revision, so it can receive duplicates.
-        """
-
-    def advance(self, next_revision: int) -> None:
-        """Record that all events before `next_revision` were delivered."""
-        if next_revision > self.revision:
-            self.revision = next_revision
-            self.seen = self.to_skip = 0
-
-    def rewind(self, revision: int) -> None:
-        """Deliver the events from `revision` on again. Detach the subscription first, because
-        only ``Subscription.attach`` passes the position to the replicas.
-        """
-        self.revision = revision
-        self.seen = self.to_skip = 0
 
 
 class ProgressListener:
@@ -292,7 +257,7 @@ class Subscription:
         self._subscriber = subscriber
         self._wanted = wanted
         # The watch on `positions[i]` is registered with the local replicas under the id i + 1.
-        self.positions = [Position(group, revision) for group, revision in starts.items()]
+        self.positions = [WatchPosition(group, revision) for group, revision in starts.items()]
         self._encoder = encoder
         self._watches = watches
         self._remote = remote
@@ -300,7 +265,7 @@ class Subscription:
         self._caller = caller
         self._stream: int | None = None
         """The id under which the node knows this watch, or None while it is detached."""
-        self._relays: dict[Position, WatchRelay] = {}
+        self._relays: dict[WatchPosition, WatchRelay] = {}
 
     def attach(self) -> None:
         """Start delivering events, or continue after the last delivered event."""
@@ -360,11 +325,11 @@ class Subscription:
                     "resume the watch on another node"
                 )
 
-    def _create(self, position: Position) -> WatchCreate:
+    def _create(self, position: WatchPosition) -> WatchCreate:
         create = WatchCreate()
         create.CopyFrom(self._wanted)
         create.group, create.from_revision = position.group, position.revision
-        position.to_skip = position.seen
+        position.resume()
         return create
 
     def _receive(self, watched: Watched) -> None:
@@ -374,7 +339,7 @@ class Subscription:
             if not self._admit(len(events)):
                 return
             position = self.positions[number - 1]
-            if position.to_skip:
+            if position.repeats:
                 self._deliver_unseen(position, WatchEvents.FromString(events).events[:])
             else:
                 self._deliver(position, self._encoder.shared_batch_of(events))
@@ -404,27 +369,18 @@ class Subscription:
         self.detach()
         return False
 
-    def _deliver_unseen(self, position: Position, events: list[WatchEvent]) -> None:
+    def _deliver_unseen(self, position: WatchPosition, events: list[WatchEvent]) -> None:
         """Deliver `events`, except those that the subscriber already has."""
-        # `to_skip` can come from a REST client's event ID and be too high. Events of later
-        # revisions are therefore never skipped.
-        count = min(position.to_skip, bisect_right(events, position.revision, key=revision_of))
-        if count == len(events):
-            position.to_skip -= count
-        else:
-            position.to_skip = 0
-            self._deliver(position, self._encoder.batch_of(events[count:]))
+        if unseen := position.drop_repeats(events):
+            self._deliver(position, self._encoder.batch_of(unseen))
 
-    def _deliver(self, position: Position, batch: EventBatch) -> None:
+    def _deliver(self, position: WatchPosition, batch: EventBatch) -> None:
         if not self._admit(len(batch.encoded)):
             return
-        if batch.last_revision == position.revision:
-            position.seen += batch.last_count
-        else:
-            position.revision, position.seen = batch.last_revision, batch.last_count
+        position.record(batch.last_revision, batch.last_count)
         self._subscriber.deliver(batch)
 
-    def _start_relay(self, position: Position) -> None:
+    def _start_relay(self, position: WatchPosition) -> None:
         try:
             relay = WatchRelay(self._caller, self._create(position), lambda: self._relay(position))
         except KvorumError as error:
@@ -435,7 +391,7 @@ class Subscription:
                 # The local replica may have left a progress request unanswered.
                 relay.request_progress(delay_seconds=0)
 
-    def _relay(self, position: Position) -> None:
+    def _relay(self, position: WatchPosition) -> None:
         # Without new events, the next progress request is delayed to avoid a busy loop.
         delay_seconds = PROGRESS_RETRY_SECONDS
         try:

@@ -9,11 +9,11 @@ from kvorum import KvorumError, Watch
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.command_pb2 import Item
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
+from kvorum_proto.wire.watch_position import WatchPosition
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.subscription import (
     EventBatch,
     EventEncoder,
-    Position,
     Subscriber,
     Subscription,
 )
@@ -49,7 +49,7 @@ class WatchOutput(Protocol):
         """Wait until `size` bytes of events may be sent."""
         ...
 
-    def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
+    def send(self, batch: EventBatch | None, positions: Sequence[WatchPosition]) -> None:
         """Send `batch`, or a progress notification if it is None. The client could then resume from
         `positions`.
         """
@@ -67,7 +67,7 @@ class GrpcOutput:
     async def wait_for_capacity(self, size: int) -> None:
         await self._context.wait_for_capacity(size)
 
-    def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
+    def send(self, batch: EventBatch | None, positions: Sequence[WatchPosition]) -> None:
         # Protobuf merges concatenated messages, so the client receives one `Changes` message with
         # the events and the resume revision of every partition.
         resume = b"".join(

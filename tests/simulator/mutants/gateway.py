@@ -7,11 +7,12 @@ import pytest
 from kvorum import KvorumError, UnknownOutcome
 from kvorum._core.call import CommandCall
 from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.wire.watch_position import WatchPosition
 from kvorum_server.gateway import statuses, store
 from kvorum_server.gateway.limits import Limits
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.requests import get_query
-from kvorum_server.gateway.subscription import Position, Subscription
+from kvorum_server.gateway.subscription import Subscription
 from kvorum_server.transport.status import Status
 
 
@@ -41,9 +42,9 @@ def repeat_events_after_reattach(patch: pytest.MonkeyPatch) -> None:
     """A gRPC watch that resumes after waiting for a slow reader wrongly sends some events twice."""
     original = Subscription._create
 
-    def create(self: Subscription, position: Position) -> WatchCreate:
+    def create(self: Subscription, position: WatchPosition) -> WatchCreate:
         created = original(self, position)
-        position.to_skip = 0
+        position.repeats = 0
         return created
 
     patch.setattr(Subscription, "_create", create)

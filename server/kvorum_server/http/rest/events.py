@@ -11,7 +11,8 @@ from typing import Final
 from kvorum import InvalidRequest
 from kvorum_proto.command_pb2 import Item
 from kvorum_proto.kv_pb2 import WatchEvent
-from kvorum_server.gateway.subscription import EventBatch, Position
+from kvorum_proto.wire.watch_position import WatchPosition
+from kvorum_server.gateway.subscription import EventBatch
 from kvorum_server.http.rest.exchange import RestExchange
 from kvorum_server.http.rest.items import encode_deleted, encode_item
 
@@ -59,7 +60,7 @@ def encode_existing(items: Iterable[Item]) -> bytes:
     return b"".join([_encode_change(item) + b"\n" for item in items])
 
 
-def _id_of(positions: Sequence[Position]) -> dict[int, tuple[int, int]]:
+def _id_of(positions: Sequence[WatchPosition]) -> dict[int, tuple[int, int]]:
     return {position.group: (position.revision, position.seen) for position in positions}
 
 
@@ -82,7 +83,7 @@ class EventOutput:
     async def wait_for_capacity(self, size: int) -> None:
         await self._exchange.wait_for_capacity(size)
 
-    def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
+    def send(self, batch: EventBatch | None, positions: Sequence[WatchPosition]) -> None:
         """Send the events in `batch`, or a ``progress`` event if `batch` is None. `positions` is
         the progress of the watch in each partition after the whole batch.
         """
