@@ -95,6 +95,7 @@ class Caller:
         self.endpoints = tuple(endpoints)
         self.timeout = timeout
         self.environment = environment
+        self._host = environment.host
         self.contention = Counter[bytes]()
         """How often the bounded increments of a key in transactions have met a lock."""
         self.dispatcher = Dispatcher(
@@ -224,6 +225,8 @@ class Caller:
         future: asyncio.Future[T] = pump.loop.create_future()
         call = CommandCall(route, batch, decoder, future, pump.loop.time() + timeout, timeout)
         call.urgent = urgent
+        if self._host is not None:
+            batch.submissions[0].origin = self._host.origin()
         # Other commands are encoded when they are first sent, with the session of that time.
         if idempotent:
             call.encode_alone(repeatable=True)
@@ -241,10 +244,12 @@ class Caller:
         future: asyncio.Future[T] = pump.loop.create_future()
         if self.follower_reads and _suits_follower(query):
             route = self.dispatcher.route(route.group, any_replica=True)
-            shared = query  # other calls may use this message
-            query = Query(any_replica=True)
-            query.MergeFrom(shared)
+            query = _merged(Query(any_replica=True), query)
         call = QueryCall(route, query, decoder, future, pump.loop.time() + timeout, timeout)
+        if self._host is not None:
+            call.query = _merged(Query(origin=self._host.origin()), query)
+            if self._host.serve_read(call):
+                return call, future
         pump.flush_soon()
         self.dispatcher.submit(call)
         if len(route.queries) == HEAD_START_CALLS:
@@ -307,6 +312,11 @@ class Caller:
     def give_up(self, call: Request) -> None:
         """Stop retrying `call`, and withdraw it if it is a write."""
         self.dispatcher.give_up(call)
+        self.connections.send_withdrawals()
+
+    def withdraw(self, call: CommandCall) -> None:
+        """Withdraw the write `call`, but keep waiting for the node's response."""
+        self.dispatcher.pending.withdraw(call)
         self.connections.send_withdrawals()
 
     async def finish(self, pending: Pending[T]) -> T:
@@ -454,6 +464,12 @@ def ignore_error(future: "asyncio.Future[Any]") -> None:
     """Retrieve the error of an unawaited future, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()
+
+
+def _merged(additions: Query, shared: Query) -> Query:
+    """Return `additions` with the fields of `shared`, which other calls may use too."""
+    additions.MergeFrom(shared)
+    return additions
 
 
 def _suits_follower(query: Query) -> bool:

@@ -13,7 +13,9 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Protocol
 
+from kvorum._core.call import QueryCall
 from kvorum._core.log import Log
 from kvorum._io.channel import Connect, Dial, LookUp, Stream
 from kvorum._io.connector import Connector, Encryption
@@ -37,6 +39,20 @@ def this_process() -> str:
     return f"{socket.gethostname()}, process {os.getpid()}"
 
 
+class Host(Protocol):
+    """The node in which a client is embedded. It is the only hook in a client's request path."""
+
+    def origin(self) -> str:
+        """Return the remote client on whose behalf the current task sends requests."""
+        ...
+
+    def serve_read(self, call: QueryCall) -> bool:
+        """Take over `call`, or return False. The node must complete a call that it has taken over,
+        or pass it to `Caller.submit`.
+        """
+        ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
     """The dependencies of one client. The defaults use the real system."""
@@ -55,6 +71,7 @@ class Environment:
     log: Log = LOGGER
     login: Login | None = None
     """The credentials that `connect` and `dial` use."""
+    host: Host | None = None
 
     def over(
         self, transport: Transport, tls: Encryption, login: Login | None, relays: Relays

@@ -121,7 +121,7 @@ class Context:
         """Run `query` in `group`, by default the partition of etcd's keys."""
         group = self.keyspace.group if group is None else group
         result = await self.backend.query(group, query, self.timeout(), LONG_TIMEOUT_SECONDS)
-        # gateway/local_requests.py leaves `any_replica` set if the local follower has served the
+        # gateway/local_reads.py leaves `any_replica` set if the local follower has served the
         # query. In that case there is no new response from the leader.
         if not query.any_replica:
             await self._observe_leader()

@@ -10,8 +10,7 @@ from kvorum._cluster.backup import stream_backup
 from kvorum._cluster.members import _change as change_catalog
 from kvorum._cluster.problems import groups_without_quorum
 from kvorum._cluster.status import cluster_status, has_leaders
-from kvorum._core.call import CommandCall, QueryCall, Request, failure_at_deadline, too_large
-from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
+from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.log import SILENT
 from kvorum._core.results import DONE, RANGE, Decoder
 from kvorum._core.route import Route
@@ -19,7 +18,7 @@ from kvorum._core.routing import RoutingTable
 from kvorum._core.scan import Paged
 from kvorum._core.watch_registry import QUIET_SECONDS, RETRYABLE_CODES
 from kvorum._errors import from_wire
-from kvorum._io.caller import Caller, Pending
+from kvorum._io.caller import Caller
 from kvorum._io.channel import Dial, Dialled, Stream
 from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
@@ -44,7 +43,6 @@ from kvorum._recipes.queues.info import JobState
 from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.recipe import recipe_prefix
-from kvorum._types import Bytes
 from kvorum._undo.changed_keys import ChangedKeys, Written
 from kvorum._undo.history import Bulk, Change, Selection, Span, as_event, folded
 from kvorum._undo.reach import undo_since
@@ -52,8 +50,6 @@ from kvorum._undo.reach import undo_since
 __all__ = [
     "DONE",
     "FIRST_KEY",
-    "FRAME_BYTES_MAX",
-    "FRAME_REQUESTS_MAX",
     "INT64_MAX",
     "MANAGED_LEASE_MIN",
     "QUIET_SECONDS",
@@ -63,7 +59,6 @@ __all__ = [
     "SILENT",
     "TXN_DEPTH_MAX",
     "Bulk",
-    "Bytes",
     "Caller",
     "Change",
     "ChangedKeys",
@@ -78,7 +73,6 @@ __all__ = [
     "LockAges",
     "LoggedIn",
     "Paged",
-    "Pending",
     "QueryCall",
     "RecipeKey",
     "Request",
@@ -97,7 +91,6 @@ __all__ = [
     "cluster_status",
     "complete_reads",
     "contenders_of",
-    "failure_at_deadline",
     "folded",
     "from_wire",
     "glob_of",
@@ -110,6 +103,5 @@ __all__ = [
     "range_of",
     "recipe_prefix",
     "stream_backup",
-    "too_large",
     "undo_since",
 ]

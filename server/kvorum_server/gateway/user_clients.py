@@ -122,4 +122,4 @@ class UserClients:
 
 def _has_requests(client: NodeClient) -> bool:
     dispatcher = client.caller.dispatcher
-    return bool(dispatcher.pending.calls or client.local.pending)
+    return bool(dispatcher.pending.calls or client.reads.pending)

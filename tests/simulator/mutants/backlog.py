@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
+from kvorum._io.caller import Caller
 from kvorum_server.consensus.core import ConsensusCore
-from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.replica.admission.control import Admission
 from kvorum_server.replica.admission.queue import AdmissionQueue
 from kvorum_server.replica.requests import Requests
@@ -34,4 +34,4 @@ def ignore_deadlines(patch: pytest.MonkeyPatch) -> None:
 
 def keep_cancelled_grpc_writes(patch: pytest.MonkeyPatch) -> None:
     """The gateway does not withdraw a write when its call is cancelled."""
-    patch.setattr(LocalRequests, "withdraw", lambda self, call: None)
+    patch.setattr(Caller, "withdraw", lambda self, call: None)

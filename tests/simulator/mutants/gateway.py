@@ -5,12 +5,12 @@ import sys
 import pytest
 
 from kvorum import KvorumError, UnknownOutcome
-from kvorum._core.call import CommandCall
+from kvorum._core.call import CommandCall, Request
+from kvorum._io.caller import Caller
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.wire.watch_position import WatchPosition
 from kvorum_server.gateway import statuses, store
 from kvorum_server.gateway.limits import Limits
-from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.requests import get_query
 from kvorum_server.gateway.subscription import Subscription
 from kvorum_server.transport.status import Status
@@ -18,13 +18,14 @@ from kvorum_server.transport.status import Status
 
 def retry_grpc_write_without_session(patch: pytest.MonkeyPatch) -> None:
     """The gateway retries a gRPC write without a session, so it can be applied twice."""
-    original = LocalRequests.command
+    original = Caller.submit
 
-    def command(self: LocalRequests, call: CommandCall, now: float) -> bool:
-        call.encode_alone(repeatable=True)
-        return original(self, call, now)
+    def submit(self: Caller, call: Request) -> None:
+        if isinstance(call, CommandCall):
+            call.encode_alone(repeatable=True)
+        original(self, call)
 
-    patch.setattr(LocalRequests, "command", command)
+    patch.setattr(Caller, "submit", submit)
 
 
 def report_unknown_outcome_as_unavailable(patch: pytest.MonkeyPatch) -> None:

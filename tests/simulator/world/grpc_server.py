@@ -123,8 +123,8 @@ class GrpcServer:
             "reply bytes": replies.unsent_bytes,
             "backlogged connections": replies.backlogged_connections,
             "calls": limits._calls.requests,
-            "local requests": sum(
-                len(one.local.pending) for one in self._gateway._clients._clients.values()
+            "local reads": sum(
+                len(one.reads.pending) for one in self._gateway._clients._clients.values()
             ),
             "watches": limits.watches._shares.requests,
             "users with watches": len(limits.watches._by_user),

@@ -17,10 +17,11 @@ from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_proto.wire.txns import is_read_only
+from kvorum_server.clients.request_streams import RequestStream
 from kvorum_server.config import Config
 from kvorum_server.events import Queried
 from kvorum_server.gateway.backend import Backend
-from kvorum_server.gateway.local_requests import WAIT_SECONDS_MAX
+from kvorum_server.gateway.local_reads import WAIT_SECONDS_MAX
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.requests import parse
 from kvorum_server.node.node import Node
@@ -91,7 +92,7 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
     async with serving(tmp_path) as store:
         await store.put(b"k", b"v")
         sessions, post = store.node.core.sessions, store.node.core.post
-        reads, dropped = store.node.gateway._clients.get(None, None).local, []
+        reads, dropped = store.node.gateway._clients.get(None, None).reads, []
 
         def drop_local_queries(event: Any) -> None:
             is_local = isinstance(event, Queried) and event.connection == reads._stream
@@ -106,22 +107,24 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
         assert not reads.pending
 
 
-async def test_write_with_uncertain_local_outcome_is_forwarded_and_applied_once(
-    tmp_path: Path,
+@pytest.mark.interpreted
+async def test_write_with_uncertain_local_outcome_is_retried_and_applied_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The test replaces the result, like a leader that is deposed before it applies the entry."""
     increment = api.IncrementRequest(key=b"n")
     uncertain = wire.Result(error=wire.Error(code=wire.UNCERTAIN)).SerializeToString()
     async with serving(tmp_path) as store:
         assert (await store.call(increment, wire.IncrementResult)).value == 1  # opens the session
-        local, replaced = store.node.gateway._clients.get(None, None).local, []
+        answer, replaced = RequestStream.answer, []
 
-        def replace_result(reply: Any) -> None:
-            replaced.append(reply.results.pop())
-            reply.results.append(uncertain)
-            local._receive(reply)
+        def replace_first_result(stream: RequestStream, reply: Any) -> None:
+            if not replaced:
+                replaced.append(reply.results.pop())
+                reply.results.append(uncertain)
+            answer(stream, reply)
 
-        store.node.core.sessions._subscribers[local._stream] = replace_result
+        monkeypatch.setattr(RequestStream, "answer", replace_first_result)
         assert (await store.call(increment, wire.IncrementResult)).value == 2
         assert len(replaced) == 1
         client = store.node.gateway._clients.get(None, None)

@@ -22,7 +22,7 @@ from kvorum_proto.wire.stream import dial
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.gateway.limits import Limits
-from kvorum_server.gateway.local_requests import LocalRequests
+from kvorum_server.gateway.local_reads import LocalReads
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.statuses import (
     STATUS_BY_CODE,
@@ -224,8 +224,8 @@ def test_user_limit_applies_across_credentials_and_connections() -> None:
 @pytest.fixture
 async def new_client(tmp_path):
     async with local_node(tmp_path, has_cluster=False) as node:
-        open_local = partial(LocalRequests, node.core.manager, node.core.sessions, ANONYMOUS_CALLER)
-        yield lambda user: NodeClient(UNREACHABLE, dial, user, random.Random(1), open_local)
+        open_reads = partial(LocalReads, node.core.manager, node.core.sessions, ANONYMOUS_CALLER)
+        yield lambda user: NodeClient(UNREACHABLE, dial, user, random.Random(1), open_reads)
 
 
 async def test_gateway_client_ignores_environment_variables(

@@ -8,7 +8,6 @@ import pytest
 
 from kvorum import AsyncClient, UnknownOutcome
 from kvorum_proto import command_pb2, etcd_pb2, store_pb2
-from kvorum_server.gateway import local_requests
 from kvorum_server.replica.admission.work_limit import WorkLimit
 from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import eventually
@@ -57,7 +56,6 @@ async def etcd_json_put(kv, address, timeout):
 @pytest.mark.parametrize("is_cancelled", [False, True], ids=["timeout", "cancelled"])
 @pytest.mark.parametrize("put", [library_put, store_put, etcd_put, rest_put, etcd_json_put])
 async def test_abandoned_write_is_never_applied(tmp_path, monkeypatch, put, is_cancelled):
-    monkeypatch.setattr(local_requests, "SWEEP_SECONDS", 3600)  # no deadline of the node passes
     async with local_node(tmp_path) as node, AsyncClient(node.config.listen) as kv:
         address = node.config.listen
         await put(kv, address, LONG_SECONDS)  # opens the session
@@ -112,7 +110,7 @@ async def test_local_write_at_its_deadline_is_withdrawn_with_an_unknown_outcome(
         await put(b"confirmed", LONG_SECONDS)
         with monkeypatch.context() as overload:
             overload.setattr(WorkLimit, "free", lambda limit, unapplied: 0)
-            with pytest.raises(UnknownOutcome, match="this node leads the group"):
+            with pytest.raises(UnknownOutcome, match="was sent and not answered"):
                 await put(b"late", 0.3)
         await kv.put("other", "")
         assert (await kv.get("key")).value == b"confirmed"
