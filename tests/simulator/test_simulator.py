@@ -25,7 +25,7 @@ REGRESSION_SEEDS = {
     "moving_partitions": (841233,),
     "paxos": (822582, 950522, 950746, 961062, 7700902),
     "regional_network": (960173,),
-    "scarce_space+paxos": (830518, 830948),
+    "scarce_space+paxos": (830518, 830948, 871310),
     "slow_commit_points": (810143,),
 }
 FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": range(21, 31)}

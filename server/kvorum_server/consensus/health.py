@@ -20,6 +20,11 @@ accepting entries. A probe is an append request that searches for where the two 
 For example, a follower ignores new entries while its in-memory log exceeds the size limit.
 """
 
+BACKLOG_DIVISOR: Final = 16
+"""The committed entries that a full follower lacks may take one in this many bytes of its disk
+reserve. Their rows need several times as much space, and the deletes that follow need the rest.
+"""
+
 
 class ReplicaHealth:
     """Derives the health of the replicas from `followers`, which only the leader updates."""
@@ -91,6 +96,38 @@ class ReplicaHealth:
             if replica == self._core.replica or self._keeps_up(followers[replica])
         }
         return has_quorum(self._core.log.configuration, with_space)
+
+    def should_withhold(self, progress: Progress) -> bool:
+        """Return whether to send no entries to a follower, because its remaining disk space is
+        reserved for operations that free space, and the others can commit those without it.
+        """
+        if not progress.disk_full:
+            return False
+        if self.quorum_has_space():
+            return True
+        # Only deletes are written now, and they free the follower's space too. But the follower
+        # must first store all entries that it has missed. If those used up its reserve, it could
+        # neither flush its state nor receive a snapshot.
+        if self._backlog_fits(progress):
+            return False
+        current = {
+            replica
+            for replica in self._active()
+            if replica == self._core.replica or self._is_current(self._followers[replica])
+        }
+        return has_quorum(self._core.log.configuration, current)
+
+    def _is_current(self, progress: Progress) -> bool:
+        return self._keeps_up(progress) and self._backlog_fits(progress)
+
+    def _backlog_fits(self, progress: Progress) -> bool:
+        """Return whether the unsent committed entries fit in a follower's disk reserve."""
+        core = self._core
+        sent = progress.next_index - 1
+        if sent < core.log.start_index:
+            return False
+        backlog_bytes = core.log.bytes_after(sent) - core.log.bytes_after(core.commit)
+        return backlog_bytes <= core.config.disk_reserve_bytes // BACKLOG_DIVISOR
 
     def _keeps_up(self, progress: Progress) -> bool:
         """Return whether a follower is at most slightly behind the commit index. While the leader

@@ -326,3 +326,41 @@ def test_follower_ignoring_appends_does_not_count_as_having_space() -> None:
         assert raft.quorum_has_space()
         raft.step(2, HeartbeatResponse(1))
     assert not raft.quorum_has_space(), "the quorum needs the replica with the full disk"
+
+
+def leader_with_backlog(backlog_bytes: int) -> ConsensusCore:
+    """Return a leader that has committed `backlog_bytes` without replica 3, whose disk is full."""
+    config = replace(CONFIG, disk_reserve_bytes=16_000, log_inflight_bytes_max=10_000)
+    raft, _ = elected_leader(config=config)
+    for follower in (2, 3):
+        raft.step(follower, AppendResponse(1, True, 1))
+    raft.step(3, HeartbeatResponse(1, disk_full=True))
+    raft.propose(EntryKind.COMMANDS, 0, OLDEST_LEVEL, bytes(backlog_bytes - ENTRY_OVERHEAD_BYTES))
+    assert receivers_of_entries(raft) == {2}
+    raft.step(2, AppendResponse(1, True, 2))
+    drain(raft)
+    assert raft.commit == 2
+    return raft
+
+
+def receivers_of_entries(raft: ConsensusCore) -> set[int]:
+    messages = drain(raft).messages
+    return {target for target, sent in messages if isinstance(sent, AppendRequest) and sent.entries}
+
+
+@pytest.mark.parametrize(("backlog_bytes", "receivers"), [(1000, {2, 3}), (1001, {2})])
+def test_full_follower_gets_only_a_backlog_that_fits_its_reserve(backlog_bytes, receivers) -> None:
+    raft = leader_with_backlog(backlog_bytes)
+    raft.step(2, HeartbeatResponse(1, disk_full=True))
+    raft.propose(EntryKind.COMMANDS, 0, OLDEST_LEVEL, b"delete")
+    assert receivers_of_entries(raft) == receivers
+
+
+def test_full_follower_gets_a_large_backlog_if_the_quorum_needs_it() -> None:
+    raft = leader_with_backlog(5000)
+    for _ in range(CONFIG.election_ticks_max):  # replica 2 is silent
+        raft.step(3, HeartbeatResponse(1, disk_full=True))
+        assert not receivers_of_entries(raft)
+        raft.tick()
+    raft.step(3, HeartbeatResponse(1, disk_full=True))
+    assert receivers_of_entries(raft) == {3}
