@@ -11,9 +11,8 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from kvorum._archive.errors import ArchiveError, InvalidArchive
-from kvorum._archive.objects import Archive, ArchiveSegment
+from kvorum._archive.objects import IDLE_US, Archive, ArchiveSegment
 from kvorum._archive.store import Damaged, DirectoryStore, Store
-from kvorum._archive.tail import IDLE_US
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.text.times import from_microseconds

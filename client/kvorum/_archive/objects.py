@@ -17,6 +17,8 @@ from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
+IDLE_US = 300_000_000
+"""An idle cluster gets a segment this often, which shows that nothing has changed."""
 READ_AHEAD = 8
 SUFFIXES = {"bases": "kvb", "bodies": "kvs"}
 

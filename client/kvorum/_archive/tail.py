@@ -15,15 +15,12 @@ from kvorum._archive.clocks import (
     was_clock_set,
     was_clock_set_back,
 )
-from kvorum._archive.objects import Archive, ArchiveSegment, revision_max, segment_name
+from kvorum._archive.objects import IDLE_US, Archive, ArchiveSegment, revision_max, segment_name
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.wire.backup_file import checksum_of
-
-IDLE_US = 300_000_000
-"""An idle cluster gets a segment this often, which shows that nothing has changed."""
 
 
 @dataclass(frozen=True, slots=True)
