@@ -13,7 +13,7 @@ from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.node_client import NodeClient
-from kvorum_server.gateway.requests import cluster_timeout
+from kvorum_server.gateway.request_rules import cluster_timeout
 from kvorum_server.gateway.statuses import REQUEST_TOO_LARGE
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status

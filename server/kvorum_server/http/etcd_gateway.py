@@ -2,7 +2,7 @@
 
 import contextlib
 import dataclasses
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from http import HTTPStatus
 from typing import Final
@@ -25,7 +25,6 @@ from kvorum_server.http.etcd_exchange import (
     json_response,
 )
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
-from kvorum_server.http.probes import Check
 from kvorum_server.http.requests import connection_of
 from kvorum_server.transport.call_guard import CallGuard, NoLogin, requirement_of
 from kvorum_server.transport.paced_task import Paced
@@ -96,8 +95,8 @@ JSON_OVERHEAD_BYTES: Final = 64 << 10
 class JsonGateway:
     """Serves etcd's API as JSON over HTTP, and authorizes each request.
 
-    `checks` returns the readiness results that ``/health`` reports. `hosts` returns the host names
-    that are allowed in the Host header of a browser's request.
+    `unready_reason` returns the failure that ``/health`` reports, or an empty string. `hosts`
+    returns the host names that are allowed in the Host header of a browser's request.
     """
 
     def __init__(
@@ -107,13 +106,13 @@ class JsonGateway:
         *,
         calls: ApiCalls,
         guard: CallGuard,
-        checks: Callable[[], Sequence[Check]],
+        unready_reason: Callable[[], str],
         hosts: Callable[[], Iterable[str]],
     ) -> None:
         self._api = api
         self._config = config
         self._guard = guard
-        self._checks = checks
+        self._unready_reason = unready_reason
         self._hosts = hosts
         self._calls = calls
         self._lanes = {name: Lane(calls.pacer) for name in api.methods}
@@ -147,7 +146,7 @@ class JsonGateway:
         return json_response({"etcdserver": version, "etcdcluster": minor, "storage": minor})
 
     async def _health(self, _: web.Request) -> web.Response:
-        reason = "; ".join(check.failure for check in self._checks() if check.fails_probe)
+        reason = self._unready_reason()
         try:
             self._api.keyspace()  # raises if this node cannot serve etcd's API
         except EtcdError as error:

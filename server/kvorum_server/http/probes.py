@@ -25,6 +25,11 @@ class Check:
         return self.required and bool(self.failure)
 
 
+def unready_reason(checks: Sequence[Check]) -> str:
+    """Return why the node is not ready, or an empty string."""
+    return "; ".join(check.failure for check in checks if check.fails_probe)
+
+
 def report(name: str, checks: Sequence[Check], *, verbose: bool) -> tuple[int, str]:
     """Return the HTTP status and body of the health endpoint `name`, given its `checks`.
 

@@ -12,6 +12,7 @@ from kvorum_server.clients.logins import Logins
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.api import EtcdApi
 from kvorum_server.gateway.gateway import Gateway
+from kvorum_server.gateway.store_service import StoreService
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import UNARY_CALLS_PER_CONNECTION
 from kvorum_server.storage.time_slice import stopped_clock
@@ -76,9 +77,8 @@ class GrpcServer:
         core = self._core
         guard = CallGuard(core.manager.access, lambda **_: None)
         self._tasks = Tasks(self.process.loop.report_error)
-        self._gateway = Gateway(
-            core, guard=guard, dial=self._dial, tasks=self._tasks, randomness=self._generator
-        )
+        self._gateway = Gateway(core, guard=guard, dial=self._dial, randomness=self._generator)
+        store = StoreService(self._gateway, self._tasks)
         etcd = EtcdApi(
             core,
             self._gateway,
@@ -89,7 +89,7 @@ class GrpcServer:
             reclaims=ReclaimService(core),
         )
         self._http2 = Http2Server(
-            {**self._gateway.methods, **etcd.grpc_methods},
+            {**store.grpc_methods, **etcd.grpc_methods},
             authorize=guard.authorize,
             accounts_version=guard.accounts_version,
             http=asyncio.Protocol,

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from kvorum import InvalidRequest, KeyNotFound
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.gateway.requests import checked_key
+from kvorum_server.gateway.request_rules import checked_key
 from kvorum_server.gateway.sdk import as_ttl_ms
 from kvorum_server.http.rest.call import RestCall
 from kvorum_server.http.rest.errors import HEADERS

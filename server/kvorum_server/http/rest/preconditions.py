@@ -12,7 +12,7 @@ from aiohttp import web
 from kvorum import InvalidRequest
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.gateway.backend import Backend
-from kvorum_server.gateway.requests import DEFAULT_SECONDS
+from kvorum_server.gateway.request_rules import DEFAULT_SECONDS
 from kvorum_server.http.rest.errors import RestError
 
 TAGS_MAX: Final = 32

@@ -13,7 +13,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.gateway.limits import PAGE_BYTES
 from kvorum_server.gateway.open_streams import OpenStreams
-from kvorum_server.gateway.requests import DEFAULT_SECONDS
+from kvorum_server.gateway.request_rules import DEFAULT_SECONDS
 from kvorum_server.gateway.sdk import range_of
 from kvorum_server.gateway.subscription import (
     EventEncoder,

@@ -82,7 +82,9 @@ async def open_caller(directory: Path, **options: Any) -> AsyncIterator[Caller]:
 async def test_every_method_has_a_handler(tmp_path: Path) -> None:
     methods = api.DESCRIPTOR.services_by_name["Store"].methods
     async with open_caller(tmp_path) as caller:
-        assert set(caller.node.gateway.methods) == {f"/kvorum.v1.Store/{m.name}" for m in methods}
+        assert set(caller.node.store.grpc_methods) == {
+            f"/kvorum.v1.Store/{m.name}" for m in methods
+        }
         for method in methods:
             _, message = await caller.error(b"\xff", method.name)
             assert message.startswith(f"the request is not a valid {method.input_type.name}")
