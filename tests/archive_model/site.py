@@ -19,7 +19,7 @@ from kvorum._io.environment import Environment
 from kvorum._undo import sources
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.clients.backup_service import BackupService
+from kvorum_server.api.native.backup_service import BackupService
 from kvorum_server.node.status import backup_header, group_status
 from tests.simulator.clients.process import CheckedRollbackGuard
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, ProcessCluster

@@ -23,8 +23,8 @@ from kvorum import AsyncClient
 from kvorum._cluster.archives import record_archive
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import RecordArchive
-from kvorum_server.http.instruments import Instruments
-from kvorum_server.http.metrics import Metrics
+from kvorum_server.monitoring.instruments import Instruments
+from kvorum_server.monitoring.metrics import Metrics
 from tests.deploy.tools import DEPLOY, need, run
 from tests.kit.cluster import eventually, forking_nodes, free_ports
 from tests.kit.docs import ROOT, anchors

@@ -10,8 +10,8 @@ import grpc.aio
 import pytest
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd.watch_progress import NO_WATCH
-from kvorum_server.gateway import statuses
+from kvorum_server.api.backend import statuses
+from kvorum_server.api.etcd.watch_progress import NO_WATCH
 from tests.kit.cluster import NodeProcess, loopback, running_cluster
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import WatchClient

@@ -8,8 +8,8 @@ import subprocess
 import aiohttp
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd.wait_queues import candidates_of
-from kvorum_server.http.requests import SESSION_COOKIE, TOKEN_COOKIE
+from kvorum_server.api.etcd.wait_queues import candidates_of
+from kvorum_server.api.http.requests import SESSION_COOKIE, TOKEN_COOKIE
 from tests.kit.certificates import Authority
 from tests.kit.cluster import eventually
 from tests.kit.etcd_server import running_etcd

@@ -7,7 +7,7 @@ import itertools
 import grpc.aio
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd.lock import SESSION_EXPIRED
+from kvorum_server.api.etcd.lock import SESSION_EXPIRED
 from tests.kit.cluster import eventually, running_cluster
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 

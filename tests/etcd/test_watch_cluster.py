@@ -15,8 +15,8 @@ import pytest
 
 from kvorum import AsyncClient, Put
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd.watch_progress import NO_WATCH
-from kvorum_server.gateway import statuses
+from kvorum_server.api.backend import statuses
+from kvorum_server.api.etcd.watch_progress import NO_WATCH
 from tests.integration.support.forwarders import (
     Network,
     cluster_behind,

@@ -1,7 +1,7 @@
 """Access control objects for a node with auth disabled."""
 
+from kvorum_server.api.native.logins import Logins
 from kvorum_server.auth.auditor import Auditor
-from kvorum_server.clients.logins import Logins
 from kvorum_server.multigroup.access import Access
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.transport.call_guard import CallGuard

@@ -5,7 +5,7 @@ from typing import Any
 import grpc
 
 from kvorum_proto import etcd_pb2 as etcd
-from kvorum_server.etcd.api import DEFAULT_PACKAGE, PACKAGES, streaming_of
+from kvorum_server.api.etcd.api import DEFAULT_PACKAGE, PACKAGES, streaming_of
 
 UNLIMITED = (("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0))
 """Channel options: like etcd's own client, accept responses of any size."""

@@ -7,12 +7,12 @@ from pathlib import Path
 import yaml
 
 from kvorum_proto.cluster_pb2 import StatusResponse
-from kvorum_server.http.instruments import Instruments
-from kvorum_server.http.metrics import Metrics
+from kvorum_server.monitoring.instruments import Instruments
+from kvorum_server.monitoring.metrics import Metrics
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/operate/monitoring.md"
-METRICS = "server/kvorum_server/http/metrics.py"
+METRICS = "server/kvorum_server/monitoring/metrics.py"
 RULES = "deploy/prometheus/kvorum.rules.yml"
 SECTIONS = {
     "Requests": "request|refusals|connections|streams|limit|watches",

@@ -4,7 +4,7 @@ plaintext alarm and the time for which each member has been disconnected.
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 
-from kvorum_server.http.probes import Check
+from kvorum_server.monitoring.probes import Check
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.replica.replica import Replica

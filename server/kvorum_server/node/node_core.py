@@ -12,10 +12,10 @@ from functools import partial
 from typing import Final, Protocol
 
 from kvorum_proto.kv_pb2 import ServerHello
-from kvorum_server.clients.client_streams import ClientStreams
-from kvorum_server.clients.hello import HelloCache
-from kvorum_server.clients.request_streams import RequestStreams
-from kvorum_server.clients.watch_streams import WatchStreams
+from kvorum_server.api.native.client_streams import ClientStreams
+from kvorum_server.api.native.hello import HelloCache
+from kvorum_server.api.native.request_streams import RequestStreams
+from kvorum_server.api.native.watch_streams import WatchStreams
 from kvorum_server.config import MIB, Config
 from kvorum_server.events import (
     Appended,

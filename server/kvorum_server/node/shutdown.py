@@ -5,7 +5,7 @@ import signal
 from collections.abc import Callable, Coroutine
 from typing import TypeVar
 
-from kvorum_server.gateway.gateway import Gateway
+from kvorum_server.api.backend.backends import Gateway
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import Server
 

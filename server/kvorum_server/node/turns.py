@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from kvorum_proto.runtime.clock import boot_time
 from kvorum_server.auth.auditor import AuditRecord
-from kvorum_server.http.instruments import Instruments
+from kvorum_server.monitoring.instruments import Instruments
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.slow_requests import SlowRequests
 

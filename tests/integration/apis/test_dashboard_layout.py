@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, expect
 
-from kvorum_server.http.dashboard import FILES
+from kvorum_server.api.dashboard.routes import FILES
 from tests.integration.support.browser import chromium
 from tests.integration.support.dashboard import (
     EDITING,

@@ -14,7 +14,7 @@ import pytest
 from grpc_health.v1.health_pb2 import HealthCheckResponse
 
 from kvorum_proto import store_pb2 as api
-from kvorum_server.gateway.limits import PAGES_PER_NODE
+from kvorum_server.api.backend.limits import PAGES_PER_NODE
 from tests.integration.support.forwarders import (
     Network,
     cluster_behind,

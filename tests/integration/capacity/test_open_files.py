@@ -15,7 +15,7 @@ from kvorum import AsyncClient
 from kvorum_proto import etcd_pb2, store_pb2
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello
 from kvorum_proto.wire.stream import ANSWER, HEAD
-from kvorum_server.clients.client_streams import WIRE_VERSION
+from kvorum_server.api.native.client_streams import WIRE_VERSION
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.transport.open_files import raise_open_file_limit
 from tests.integration.support.node_resources import open_files
@@ -29,7 +29,7 @@ from tests.kit.cluster import (
     loopback,
 )
 from tests.kit.etcd_stub import EtcdStub
-from tests.unit.server.http.raw_requests import ask
+from tests.unit.server.api.http.raw_requests import ask
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto import kv_pb2 as kv
 from kvorum_proto import store_pb2 as store
-from kvorum_server.http.bodies import UNSUPPORTED_ENCODINGS
+from kvorum_server.api.http.bodies import UNSUPPORTED_ENCODINGS
 from tests.integration.support.node_resources import memory_mib
 from tests.integration.support.secure_node import logged_in
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS

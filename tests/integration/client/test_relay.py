@@ -25,7 +25,7 @@ from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire import grpc_stream
 from kvorum_proto.wire.relay import PEER_RELAY
 from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, dial
-from kvorum_server.clients.relay_service import REQUEST_BYTES_MAX
+from kvorum_server.api.native.relay_service import REQUEST_BYTES_MAX
 from tests.integration.support.released import RELEASES, installed
 from tests.kit.cluster import UNREACHABLE, WAIT_TIMEOUT_SECONDS, Cluster, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster

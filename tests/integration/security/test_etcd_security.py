@@ -15,11 +15,11 @@ import pytest
 from google.protobuf import json_format
 
 from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.api.etcd.api import DEFAULT_PACKAGE, PACKAGES, descriptor_of, streaming_of
+from kvorum_server.api.etcd.json_gateway import PATHS
+from kvorum_server.api.etcd.rejected_watch import REASON
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.etcd.api import DEFAULT_PACKAGE, PACKAGES, descriptor_of, streaming_of
-from kvorum_server.etcd.rejected_watch import REASON
-from kvorum_server.http.etcd_gateway import PATHS
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin, requirement_of
 from kvorum_server.transport.status import Status
 from tests.integration.support.audit_log import Audit

@@ -26,7 +26,7 @@ from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, WatchFrame
 from kvorum_proto.peer_pb2 import PeerFrame, PeerHello, RelayedCall
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.clients import health_service, reflection_service
+from kvorum_server.api.native import health_service, reflection_service
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from tests.kit.grpcurl import call_by_reflection
 from tests.kit.guarded import PASSWORD, GuardedCluster

@@ -9,10 +9,11 @@ from kvorum._core.call import CommandCall, Request
 from kvorum._io.caller import Caller
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.wire.watch_position import WatchPosition
-from kvorum_server.gateway import statuses, store
-from kvorum_server.gateway.limits import Limits
-from kvorum_server.gateway.requests import get_query
-from kvorum_server.gateway.subscription import Subscription
+from kvorum_server.api.backend import statuses
+from kvorum_server.api.backend.limits import Limits
+from kvorum_server.api.backend.subscription import Subscription
+from kvorum_server.api.store import methods
+from kvorum_server.api.store.requests import get_query
 from kvorum_server.transport.status import Status
 
 
@@ -36,7 +37,7 @@ def report_unknown_outcome_as_unavailable(patch: pytest.MonkeyPatch) -> None:
 
 def serve_grpc_get_as_stale(patch: pytest.MonkeyPatch) -> None:
     """The gateway serves a linearizable get from any replica."""
-    patch.setattr(store, "get_query", lambda request, _: get_query(request, True))
+    patch.setattr(methods, "get_query", lambda request, _: get_query(request, True))
 
 
 def repeat_events_after_reattach(patch: pytest.MonkeyPatch) -> None:

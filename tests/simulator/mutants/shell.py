@@ -3,8 +3,8 @@
 import pytest
 
 from kvorum_proto.peer_pb2 import PeerHello
-from kvorum_server.clients.client_streams import ClientStream
-from kvorum_server.clients.load_shedding import FairShareLimiter
+from kvorum_server.api.native.client_streams import ClientStream
+from kvorum_server.api.native.load_shedding import FairShareLimiter
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.peers import peer_streams
 from kvorum_server.peers.handshake import LocalNode, validate_hello

@@ -11,7 +11,7 @@ from kvorum._kv.timeline import Timeline
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods
-from kvorum_server.gateway.history_browser import (
+from kvorum_server.api.dashboard.history_browser import (
     describe_change,
     read_change,
     read_folded,

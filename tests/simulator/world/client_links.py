@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kvorum_proto.net.certificate_names import Names
+from kvorum_server.api.native.client_streams import ClientStream
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.clients.client_streams import ClientStream
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.transport.remote_caller import RemoteCaller
 from tests.simulator.world.frames import ClientBytes

@@ -8,11 +8,11 @@ import asyncio
 import random
 from collections.abc import Callable
 
-from kvorum_server.clients.logins import Logins
-from kvorum_server.clients.reclaim_service import ReclaimService
-from kvorum_server.etcd.api import EtcdApi
-from kvorum_server.gateway.gateway import Gateway
-from kvorum_server.gateway.store_service import StoreService
+from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.etcd.api import EtcdApi
+from kvorum_server.api.native.logins import Logins
+from kvorum_server.api.native.reclaim_service import ReclaimService
+from kvorum_server.api.store.service import StoreService
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import UNARY_CALLS_PER_CONNECTION
 from kvorum_server.storage.time_slice import stopped_clock

@@ -16,10 +16,10 @@ from kvorum_proto.kv_pb2 import (
 )
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.clients.client_calls import ClientCalls
-from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.clients.request_streams import RequestStreams
-from kvorum_server.clients.watch_streams import WatchStreams
+from kvorum_server.api.native.client_calls import ClientCalls
+from kvorum_server.api.native.client_streams import WIRE_VERSION, ClientStreams
+from kvorum_server.api.native.request_streams import RequestStreams
+from kvorum_server.api.native.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import (
     Event,

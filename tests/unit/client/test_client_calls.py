@@ -13,7 +13,7 @@ from kvorum_proto.kv_pb2 import (
     Proposal,
     ServerHello,
 )
-from kvorum_server.clients.client_streams import (
+from kvorum_server.api.native.client_streams import (
     CLIENT_MESSAGE_BYTES_MAX,
     FRAME_BYTES_MAX,
 )

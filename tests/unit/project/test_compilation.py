@@ -90,7 +90,7 @@ def test_type_check_of_the_build_ignores_an_installed_older_client(tmp_path: Pat
     config = runpy.run_path(str(ROOT / "tools/build/build_core.py"))["MYPY_CONFIG"]
     (tmp_path / "mypy.ini").write_text(config)
     done = subprocess.run(
-        [sys.executable, "-m", "mypy", "kvorum_server/gateway/node_client.py"],
+        [sys.executable, "-m", "mypy", "kvorum_server/api/backend/node_client.py"],
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": str(installed.parent)},
         capture_output=True,

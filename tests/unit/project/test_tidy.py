@@ -51,19 +51,26 @@ a client of etcd or a load generator is missing; or the clone lacks the previous
 """
 
 ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
-    "aiohttp": ("kvorum_server.http",),
+    "aiohttp": (
+        "kvorum_server.api.dashboard.routes",
+        "kvorum_server.api.etcd.json_exchange",
+        "kvorum_server.api.etcd.json_gateway",
+        "kvorum_server.api.http",
+        "kvorum_server.api.rest",
+        "kvorum_server.node.http_server",
+    ),
     "click": ("kvorum_cli",),
     "cryptography": ("kvorum_cli.certificates", "kvorum_server.node.certificates"),
     "django": ("kvorum.testing.django",),
     "dns": ("kvorum_proto.net.lookup", "kvorum_server.discovery"),
     "google_crc32c": ("kvorum_server.storage", "kvorum_server.replica.snapshot_stream"),
     "grpc": ("kvorum_proto.wire.grpc_stream", "kvorum_cli.mirror.etcd_connection"),
-    "grpc_health": ("kvorum_server.clients.health_service",),
-    "grpc_reflection": ("kvorum_server.clients.reflection_service",),
+    "grpc_health": ("kvorum_server.api.native.health_service",),
+    "grpc_reflection": ("kvorum_server.api.native.reflection_service",),
     "dotenv": ("kvorum_cli.commands.env_files",),
     "ngh2": ("kvorum_server.transport.http2.engine",),
     "obstore": ("kvorum._archive.s3_store",),
-    "prometheus_client": ("kvorum_server.http.metrics",),
+    "prometheus_client": ("kvorum_server.monitoring.metrics",),
     "pytest": ("kvorum_pytest",),
     "rich": ("kvorum_cli",),
     "rocksdict": (

@@ -17,7 +17,7 @@ from kvorum import AsyncClient, Client, PermissionDenied
 from kvorum._recipes.queues import inspection
 from kvorum_cli import main
 from kvorum_cli.exits import Exit
-from kvorum_server.gateway import queue_survey
+from kvorum_server.monitoring import queue_survey
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.kit.guarded import PASSWORD, guarded_cluster
 from tests.kit.local_node import local_node

@@ -10,14 +10,14 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientHello, ServerHello, WatchFrame
+from kvorum_server.api.native.client_streams import WIRE_VERSION, ClientStreams
+from kvorum_server.api.native.watch_streams import WatchStreams
 from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import RESCUE, Identity
-from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
-from tests.unit.server.clients.login_setup import FAR, Node
+from tests.unit.server.api.native.login_setup import FAR, Node
 from tests.unit.server.multigroup.access_setup import BOB, GUARDED, Guarded
 
 ELSEWHERE = RemoteCaller("10.0.0.8:1", is_encrypted=True)

@@ -8,10 +8,10 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ServerHello, WatchCreate
 from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_server.api.native.client_streams import ClientStreams, TooManyStreams
 from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import ADMIN_SHARE
-from kvorum_server.clients.client_streams import ClientStreams, TooManyStreams
 from kvorum_server.events import Disconnected, Proposed, WatchesRequested
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.sessions.owners import Owners

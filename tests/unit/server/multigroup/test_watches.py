@@ -6,6 +6,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_server.api.backend.subscription import has_current_replica, has_leader_contact
 from kvorum_server.events import (
     BackpressureOff,
     BackpressureOn,
@@ -15,7 +16,6 @@ from kvorum_server.events import (
     Received,
     WatchesRequested,
 )
-from kvorum_server.gateway.subscription import has_current_replica, has_leader_contact
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watches.watch import EFFORT_BYTES
 from kvorum_server.replica.outbox import WATCH_EVENTS_PER_COMMAND, Outbox

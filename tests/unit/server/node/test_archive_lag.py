@@ -6,9 +6,9 @@ import pytest
 
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import RecordArchive, Submission
+from kvorum_server.api.native.hello import HelloCache
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.auth.permission_checks import authorize_catalog_command
-from kvorum_server.clients.hello import HelloCache
 from kvorum_server.events import Proposed
 from kvorum_server.node.status import add_archives
 from kvorum_server.placement.archive_reports import ARCHIVES_MAX, REPORT_BYTES_MAX

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from kvorum_server.events import PeerConnected, Received
-from kvorum_server.http.probes import Check, report
+from kvorum_server.monitoring.probes import Check, report
 from kvorum_server.node.health import BEHIND_SECONDS, FAILOVERS, LEADERLESS_SECONDS, Health
 from kvorum_server.types import AppendRequest
 from tests.unit.server.multigroup.manager_setup import (

@@ -11,7 +11,7 @@ from kvorum_server.peers.peer_streams import (
     PeerStreams,
 )
 from kvorum_server.types import Contact
-from tests.unit.server.clients.peer_setup import HASH, Log
+from tests.unit.server.peers.peer_setup import HASH, Log
 
 CLUSTER = Bootstrap(
     cluster_id=b"c",

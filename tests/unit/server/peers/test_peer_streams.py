@@ -15,7 +15,7 @@ from kvorum_server.peers.peer_streams import (
     Dialling,
 )
 from kvorum_server.types import Contact
-from tests.unit.server.clients.peer_setup import HASH
+from tests.unit.server.peers.peer_setup import HASH
 from tests.unit.server.peers.peer_streams_setup import CLUSTER, Node
 
 FOREIGN = Bootstrap(cluster_id=b"another", members=CLUSTER.members)

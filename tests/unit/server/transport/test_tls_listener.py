@@ -18,14 +18,14 @@ from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsFiles
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken, TlsNotSupported
-from kvorum_server.http.requests import SESSION_COOKIE, TOKEN_COOKIE, caller_of
+from kvorum_server.api.http.requests import SESSION_COOKIE, TOKEN_COOKIE, caller_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.node_tls import DIALS
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from tests.kit.certificates import Authority
 from tests.kit.cluster import free_ports
-from tests.unit.server.clients.peer_setup import Node
+from tests.unit.server.peers.peer_setup import Node
 from tests.unit.server.transport.listener_setup import listening
 
 pytestmark = pytest.mark.uvloop

@@ -1,0 +1,300 @@
+"""Reads and writes keys and leases for the dashboard.
+
+Keys and values are sent as base64, and the browser formats them. Lease ids are sent as strings,
+because JavaScript rounds large integers. Reads with ``max_staleness=0`` accept any replica, however
+stale, so they work without a quorum.
+"""
+
+import asyncio
+import re
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import suppress
+
+from kvorum import (
+    AsyncClient,
+    Conflict,
+    DeadlineExceeded,
+    Delete,
+    InvalidRequest,
+    Item,
+    LeaseInfo,
+    LevelEntry,
+    Unavailable,
+)
+from kvorum_server.api.backend.sdk import glob_of, item_at, prefix_end, range_of
+from kvorum_server.api.dashboard.overview import Json
+from kvorum_server.api.dashboard.viewer import Range, readable_ranges
+from kvorum_server.auth.permissions import Permissions
+from kvorum_server.types import TO_THE_END
+
+READ_SECONDS = 2.0
+"""The timeout of one read. It is short, so that the page stays usable without a quorum."""
+PREVIEW_BYTES = 200
+SEARCH_SECONDS = 10.0
+"""The time after which a search returns what it has found."""
+SEARCH_STEP_KEYS = 2000
+PATTERN_BYTES_MAX = 256
+ROWS_MAX = 100
+"""The maximum number of versions, leases or keys of a lease in one response."""
+
+
+def encode(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
+def preview(value: bytes) -> Json:
+    return {"preview_base64": encode(value[:PREVIEW_BYTES]), "bytes": len(value)}
+
+
+async def list_keys(
+    client: AsyncClient,
+    permissions: Permissions,
+    prefix: bytes,
+    delimiter: bytes,
+    after: bytes,
+    limit: int,
+) -> Json:
+    """Return up to `limit` readable keys that start with `prefix` and sort after
+    ``prefix + after``.
+
+    A non-empty `delimiter` groups keys like directories. For example, with the prefix ``a/`` and
+    the delimiter ``/``, the keys ``a/b/1`` and ``a/b/2`` are listed as the single entry ``a/b/``.
+    """
+    last = prefix + after if after else None
+    ranges = readable_ranges(permissions, prefix)
+    if delimiter and permissions.may_read(*range_of(None, None, prefix)):
+        level = client.list_level(
+            prefix, delimiter, after=last, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS
+        )
+        entries = [entry async for entry in level]
+    elif delimiter:
+        entries = await _partial_level(client, ranges, prefix, delimiter, after, limit + 1)
+    else:
+        start = prefix if last is None else last + b"\x00"
+        items = await _scan(client, ranges, start, limit + 1)
+        entries = [LevelEntry(item.key, item) for item in items]
+    return {"items": list(map(_row, entries[:limit])), "more": len(entries) > limit}
+
+
+async def _partial_level(
+    client: AsyncClient,
+    ranges: list[Range],
+    prefix: bytes,
+    delimiter: bytes,
+    after: bytes,
+    limit: int,
+) -> list[LevelEntry]:
+    """List one level within `ranges`. `list_level` requires permission on the whole prefix."""
+    entries: list[LevelEntry] = []
+    while len(entries) < limit:
+        if delimiter in after:
+            start = prefix_end(prefix + after)
+        elif after or entries:  # `after` is also empty after the key that equals `prefix`
+            start = prefix + after + b"\x00"
+        else:
+            start = prefix
+        if start == TO_THE_END or not (items := await _scan(client, ranges, start, 1)):
+            break
+        name, separator, _ = items[0].key.removeprefix(prefix).partition(delimiter)
+        after = name + separator
+        entries.append(LevelEntry(prefix + after, None if separator else items[0]))
+    return entries
+
+
+async def _scan(
+    client: AsyncClient, ranges: list[Range], start: bytes, limit: int, *, keys_only: bool = False
+) -> list[Item]:
+    """Return the first `limit` items of `ranges` from the key `start` on."""
+    items: list[Item] = []
+    for first, end in ranges:
+        if len(items) < limit and (end is None or start < end):
+            scan = client.scan(
+                start=max(start, first),
+                end=end,
+                limit=limit - len(items),
+                keys_only=keys_only,
+                max_staleness=0,
+                timeout=READ_SECONDS,
+            )
+            items += [item async for item in scan]
+    return items
+
+
+async def find_keys(
+    client: AsyncClient,
+    permissions: Permissions,
+    prefix: bytes,
+    text: bytes,
+    after: bytes,
+    limit: int,
+    *,
+    wildcards: bool,
+) -> Json:
+    """Return a page like `list_keys`, of the keys that match `text`.
+
+    The search ends after SEARCH_SECONDS, and then sets ``cut`` in the result. The next page starts
+    after the key ``last_base64``.
+    """
+    stem, matches = _matcher(prefix, text, wildcards)
+    ranges = readable_ranges(permissions, stem)
+    deadline = asyncio.get_running_loop().time() + SEARCH_SECONDS
+    start = prefix + after + b"\x00" if after else prefix
+    found: list[bytes] = []
+    last = b""
+    is_cut = False
+    while len(found) <= limit and not is_cut:  # one extra key reveals a next page
+        scanned = await _scan(client, ranges, start, SEARCH_STEP_KEYS, keys_only=True)
+        found += (item.key for item in scanned if matches(item.key))
+        if len(scanned) < SEARCH_STEP_KEYS:
+            break
+        last = scanned[-1].key
+        start = last + b"\x00"
+        is_cut = len(found) <= limit and asyncio.get_running_loop().time() >= deadline
+    items = await client.get_many(found[:limit], max_staleness=0, timeout=READ_SECONDS)
+    is_full = len(found) > limit
+    return {
+        "items": [_row(LevelEntry(key, item)) for key, item in items.items() if item is not None],
+        "more": is_full or is_cut,
+        "cut": is_cut,
+        "last_base64": encode(found[limit - 1] if is_full else last),
+    }
+
+
+def _matcher(
+    prefix: bytes, text: bytes, wildcards: bool
+) -> tuple[bytes, Callable[[bytes], object]]:
+    """Return the prefix to search, and a test for a key.
+
+    Without `wildcards`, `text` is any part of the name after `prefix`, or the start of a key.
+    With them, `text` is a pattern for the whole name after `prefix`.
+    """
+    if not wildcards:
+        has_prefix = text.startswith(prefix)
+        return (
+            prefix,
+            lambda key: text in key[len(prefix) :] or (has_prefix and key.startswith(text)),
+        )
+    if len(text) > PATTERN_BYTES_MAX:
+        raise InvalidRequest(f"the pattern is longer than {PATTERN_BYTES_MAX} bytes; shorten it")
+    _, _, matches = glob_of(text, b"", TO_THE_END)
+    stem = re.split(rb"[*?[]", text)[0]
+    return prefix + stem, lambda key: matches(key.removeprefix(prefix))
+
+
+def _row(entry: LevelEntry) -> Json:
+    row: Json = {"key_base64": encode(entry.key), "is_prefix": entry.is_prefix}
+    if (item := entry.item) is None:
+        return row
+    return {
+        **row,
+        **preview(item.value),
+        "revision": item.mod_revision,
+        "version": item.version,
+        "lease": bool(item.lease),
+    }
+
+
+async def read_key(client: AsyncClient, key: bytes, revision: int) -> Json:
+    """Return `key` with its whole value and TTL, at `revision` or, if that is 0, as it is now.
+
+    If no leader responds, read from any replica and set ``stale`` in the result.
+    """
+    is_stale = False
+    try:
+        item = await item_at(
+            lambda at: client.get(key, revision=at, timeout=READ_SECONDS), revision
+        )
+    except (Unavailable, DeadlineExceeded):
+        is_stale = True
+        item = await client.get(key, revision=revision, max_staleness=0, timeout=READ_SECONDS)
+    if item is None:
+        return {"item": None, "stale": is_stale}
+    fields = {
+        "value_base64": encode(item.value),
+        "revision": item.mod_revision,
+        "create_revision": item.create_revision,
+        "version": item.version,
+        "lease": str(item.lease or ""),
+        "ttl": await _ttl_of(client, item) if item.lease and not is_stale else None,
+    }
+    return {"item": fields, "stale": is_stale}
+
+
+async def _ttl_of(client: AsyncClient, item: Item) -> Json | None:
+    with suppress(Unavailable, DeadlineExceeded):
+        info = await client.lease_info(item.lease, of_key=item.key, timeout=READ_SECONDS)
+        return None if info is None else _lease(info)
+    return None
+
+
+async def write_key(
+    client: AsyncClient, key: bytes, value: bytes | None, revision: int, *, keep_ttl: bool = True
+) -> Json:
+    """Set `key` to `value`, or delete the key if `value` is None.
+
+    Raise Conflict unless the key was last written at `revision`. 0 requires an absent key.
+    """
+    if value is None:
+        unchanged = client.mod_revision(key) == revision
+        result = await client.txn(when=[unchanged], then=[Delete(key)])
+        if result.succeeded:
+            return {"revision": result.revision}
+    else:
+        # Only the mod revision of `expected` is compared.
+        expected = Item(key, b"", 0, revision, 0) if revision else None
+        with suppress(Conflict):
+            written = await client.compare_and_set(key, value, expected=expected, keep_ttl=keep_ttl)
+            return {"revision": written.revision}
+    if not revision:
+        raise Conflict(
+            "the key already exists; choose another name, or open the key to edit it", None
+        )
+    raise _changed_since(revision)
+
+
+async def restore_expiring(client: AsyncClient, key: bytes, earlier: int, revision: int) -> Json:
+    """Like `write_key`, but write the version at the revision `earlier` with its remaining TTL."""
+    plan = await client.revert(key, to=earlier, only=("restore", "change"), dry_run=True)
+    # The plan fails if the key changes later, so this check leaves no gap.
+    current = await client.get(key)
+    if (current.mod_revision if current else 0) != revision:
+        raise _changed_since(revision)
+    if not plan.writes:
+        raise InvalidRequest(
+            "this version cannot be restored, because it would have expired, belongs to a lease "
+            "that the key has left, or differs only by an earlier expiry; edit the key instead"
+        )
+    await client.apply_revert(plan)
+    (written,) = await client.history(key, limit=1)
+    return {"revision": written.revision}
+
+
+def _changed_since(revision: int) -> Conflict:
+    return Conflict(
+        f"nothing was written, because the key was changed or deleted after revision {revision}; "
+        "review the current value and try again",
+        None,
+    )
+
+
+async def list_leases(client: AsyncClient, after: int | None) -> Json:
+    """Return a page of the leases whose id is greater than `after`, or the first page for None."""
+    later = await client.leases(after=after or 0, limit=ROWS_MAX + 1, timeout=READ_SECONDS)
+    return {"leases": [_lease(info) for info in later[:ROWS_MAX]], "more": len(later) > ROWS_MAX}
+
+
+async def read_lease(client: AsyncClient, lease: int) -> Json:
+    info = await client.lease_info(lease, timeout=READ_SECONDS)
+    if info is None:
+        return {"lease": None}
+    return {"lease": {**_lease(info), "keys_base64": list(map(encode, info.keys[:ROWS_MAX]))}}
+
+
+def _lease(info: LeaseInfo) -> Json:
+    return {
+        "id": str(info.id),
+        "ttl_seconds": info.ttl,
+        "remaining_seconds": info.remaining,
+        "key_count": info.key_count,
+    }

@@ -1,0 +1,1 @@
+"""The gRPC service ``kvorum.v1.Store``, for languages without a client library."""
