@@ -14,7 +14,7 @@ from pathlib import Path
 from bench.large import TIMEOUT_SECONDS, Results, memory_bound_bytes
 from bench.machine import resident_megabytes
 from kvorum import AsyncClient, GroupStatus, LeaseNotFound, Put
-from kvorum_server.config import MIB
+from kvorum_server.config.options import MIB
 from tests.kit.cluster import Cluster
 
 PREFIX = "visitor/"

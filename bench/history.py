@@ -15,7 +15,7 @@ from pathlib import Path
 from bench.large import TIMEOUT_SECONDS, Results
 from bench.machine import resident_megabytes
 from kvorum import AsyncClient, Delete, Put
-from kvorum_server.config import GIB, MIB
+from kvorum_server.config.options import GIB, MIB
 from tests.kit.cluster import Cluster
 
 KEYS, VALUE_BYTES = 10_000, 900

@@ -23,7 +23,7 @@ from statistics import median
 
 from bench.machine import resident_megabytes
 from kvorum import AsyncClient
-from kvorum_server.config import GIB, KIB, MIB, Config
+from kvorum_server.config.options import GIB, KIB, MIB, Config
 from tests.kit.cluster import Cluster
 
 VALUE_BYTES = 8 * KIB

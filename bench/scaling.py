@@ -18,7 +18,7 @@ from pathlib import Path
 from bench.large import Results
 from bench.load import KEY_COUNT, VALUE_BYTES, key_of
 from kvorum import AsyncClient
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.kit.cluster import Cluster, eventually, forking_nodes, running_cluster
 from tests.kit.cpu_time import cpu_seconds
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from bench import large
 from bench.large import TIMEOUT_SECONDS, VALUE_BYTES, Results
 from bench.load import written_bytes
-from kvorum_server.config import GIB
+from kvorum_server.config.options import GIB
 from tests.kit.cluster import Cluster, NodeProcess, loopback
 from tests.kit.cpu_time import cpu_seconds
 from tests.kit.preload import preloading

@@ -18,7 +18,7 @@ from collections import deque
 from pathlib import Path
 
 from kvorum_proto.command_pb2 import CommandBatch, Put, Result, SessionOpen, Submission
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Appended, Bootstrapped, Event, Proposed, Received, Ticked
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.bootstrap import make_bootstrap

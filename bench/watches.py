@@ -17,7 +17,7 @@ from pathlib import Path
 from bench.apply import COMMANDS, KEYS, make_entries, open_engine
 from kvorum_proto.kv_pb2 import EncodedWatchedFrame
 from kvorum_server.api.native.watch_streams import frames_of
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Watched
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watches.watch import GroupWatch, GroupWatches, WatchFilter

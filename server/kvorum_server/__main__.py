@@ -20,9 +20,9 @@ from contextlib import contextmanager
 from kvorum_proto.runtime.server_extra import installation_problem
 from kvorum_proto.text.shorten import shorten
 from kvorum_server import offline
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.options import load
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.loading import load
+from kvorum_server.config.options import Config
 from kvorum_server.storage.errors import StorageError
 
 

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 from kvorum_proto.command_pb2 import StoredLimits
 from kvorum_proto.text.amounts import amount_of
 from kvorum_proto.text.shorten import shorten
-from kvorum_server.config import GIB, KIB, MIB, Config
+from kvorum_server.config.options import GIB, KIB, MIB, Config
 from kvorum_server.storage.rows import DamagedRows, MetaRow
 
 # The catalog applies the bounds below, so a change to them requires a feature level.

@@ -8,8 +8,8 @@ from contextlib import closing
 from dataclasses import replace
 
 from kvorum import LeaseNotFound
-from kvorum_server.config import Config
-from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.config.initial_cluster import InitialCluster
+from kvorum_server.config.options import Config
 from kvorum_server.offline.restore import Restore, restore
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.rocksdb import RocksEngine

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.storage.engine import Engine, EngineSnapshot, space_prefix
 from kvorum_server.storage.rocksdb import RocksEngine
 from tests.kit.memory_engine import MemoryEngine

@@ -14,7 +14,7 @@ from pathlib import Path
 import ngh2
 import pytest
 
-from kvorum_server.config import GIB, Config
+from kvorum_server.config.options import GIB, Config
 from kvorum_server.storage.cursor import TOMBSTONES_MAX
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.rocksdb import RocksEngine

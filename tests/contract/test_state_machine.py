@@ -29,7 +29,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.state_machine import StateMachine, parse_batch

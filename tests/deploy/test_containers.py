@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 from kvorum import TLS, AsyncClient, PermissionDenied
-from kvorum_server.config import Config
-from kvorum_server.options import load
+from kvorum_server.config.loading import load
+from kvorum_server.config.options import Config
 from tests.deploy.tools import DEPLOY
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 from tests.kit.docs import ROOT

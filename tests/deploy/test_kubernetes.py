@@ -19,7 +19,7 @@ import pytest
 import yaml
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.chaos.permission import need_namespaces
 from tests.deploy.manifests import (
     KUBERNETES,

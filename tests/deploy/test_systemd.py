@@ -21,8 +21,8 @@ import pytest
 
 from kvorum import TLS
 from kvorum_cli.exits import Exit
-from kvorum_server.config import Config
-from kvorum_server.options import load
+from kvorum_server.config.loading import load
+from kvorum_server.config.options import Config
 from kvorum_server.transport.open_files import STREAMS_DEFAULT_MAX
 from tests.chaos.permission import need_mounts
 from tests.deploy.tools import DEPLOY, need, need_root, run

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.wire.backup_file import verify_backup
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.etcd.differential.comparison import TAGGED
 from tests.etcd.etcdctl import Etcdctl
 from tests.integration.support.audit_log import Audit

@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from tests.kit.local_node import local_node
 from tests.kit.programs import require
 

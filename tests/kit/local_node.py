@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import structlog
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.node.node import Node
 from tests.kit.cluster import UNREACHABLE, eventually, free_ports
 

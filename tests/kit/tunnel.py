@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kvorum_server.initial_cluster import split_address
+from kvorum_server.config.initial_cluster import split_address
 from tests.kit.cluster import UNREACHABLE, Location, NodeProcess, free_ports, loopback
 
 FAULTS = ("refused", "blackholed", "unresolvable")

@@ -13,7 +13,7 @@ checks these invariants, for both Raft and Multi-Paxos:
 from collections import deque
 from collections.abc import Callable
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
 from kvorum_server.consensus.ready import Randomness, ReadReady, Ready, Role
 from kvorum_server.types import (

@@ -52,7 +52,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.storage.rows import Table
 from tests.unit.server.kv.kv_harness import Harness
 

@@ -21,7 +21,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.types import Configuration, Entry, EntryKind, HardState, Member, ReplicaId
 from tests.kit.core_disk import Disk
 from tests.scripts.cluster import Cluster, Sent, initial_log_start, span

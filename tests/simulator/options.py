@@ -12,7 +12,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Any, TypeVar
 
 from kvorum_proto.levels import OLDEST_LEVEL
-from kvorum_server.config import GIB, KIB, Config
+from kvorum_server.config.options import GIB, KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 

@@ -14,7 +14,7 @@ from dataclasses import fields, replace
 from typing import Any
 
 from kvorum_proto.levels import OLDEST_LEVEL
-from kvorum_server.config import KIB, MIB, Config
+from kvorum_server.config.options import KIB, MIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.options import SMALL_MESSAGES, Options, toggle_auth, with_large_values
 from tests.simulator.world.scheduler import MILLISECOND, SECOND

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.options import Options, draw_options
 from tests.simulator.simulation import Simulation
 from tests.simulator.world.cluster import Cluster

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import kvorum
-from kvorum_server.initial_cluster import split_address
+from kvorum_server.config.initial_cluster import split_address
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.guarded import PASSWORD
 from tests.simulator.checks.checkers import require

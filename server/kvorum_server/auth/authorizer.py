@@ -12,7 +12,7 @@ from kvorum_server.auth.permission_checks import (
 from kvorum_server.auth.permissions import Permissions
 from kvorum_server.auth.subjects import EVERYTHING, spans_recipes
 from kvorum_server.auth.user_limits import UNSTORED_SESSION
-from kvorum_server.config import UINT64_MAX, Config
+from kvorum_server.config.options import UINT64_MAX, Config
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 

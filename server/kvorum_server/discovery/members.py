@@ -10,8 +10,8 @@ isolated node would report all other nodes as dead and direct clients to itself,
 serve them.
 """
 
+from kvorum_server.config.initial_cluster import split_address
 from kvorum_server.discovery.records import KnownNode, ZoneView
-from kvorum_server.initial_cluster import split_address
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.types import CATALOG_GROUP
 

@@ -10,11 +10,11 @@ import contextlib
 from collections.abc import Callable
 from typing import cast
 
-from kvorum_server.config import Config
+from kvorum_server.config.initial_cluster import split_address
+from kvorum_server.config.options import Config
 from kvorum_server.discovery.answers import QUERY_BYTES_MAX, DnsResponder
 from kvorum_server.discovery.rate_limit import Counts, RateDecision, RateLimit
 from kvorum_server.discovery.records import ZoneView
-from kvorum_server.initial_cluster import split_address
 from kvorum_server.transport.listener import PortInUse
 from kvorum_server.transport.open_files import FileBudget
 from kvorum_server.transport.rejections import Limit, Rejections

@@ -13,9 +13,9 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import InitialCluster, discovery_name
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster, discovery_name
+from kvorum_server.config.options import Config
 from kvorum_server.transport.node_tls import NodeDialler
 from kvorum_server.types import OperatorLog
 

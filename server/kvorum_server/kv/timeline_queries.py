@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import (
     TimeQuery,
 )
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import (
     EVENT_KEY,

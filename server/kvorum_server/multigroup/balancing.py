@@ -12,7 +12,7 @@ from collections.abc import Collection
 
 from kvorum_proto.command_pb2 import Submission
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import hand_over, reachable
 from kvorum_server.placement.catalog import CatalogMachine

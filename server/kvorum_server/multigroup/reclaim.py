@@ -12,7 +12,7 @@ It keeps its log and its vote, as after corruption.
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Effects, ReclaimRequested, Ticked
 from kvorum_server.multigroup.space import DiskSpace
 from kvorum_server.replica.outbox import Outbox

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.events import Ticked
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.replica.replica import Replica

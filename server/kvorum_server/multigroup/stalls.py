@@ -4,7 +4,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 
 WINDOW_TIMEOUTS: Final = 5
 """The number of election timeouts for which a stall of this node's disk is remembered."""

@@ -23,7 +23,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import exceeded_limit
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import WatchesRequested
 from kvorum_server.kv.watches.changes import Changes, Position
 from kvorum_server.kv.watches.watch import GroupWatch, GroupWatches, WatchFilter

@@ -22,7 +22,7 @@ from kvorum_server.api.http.requests import (
 )
 from kvorum_server.api.native.logins import LoginRejected, Logins
 from kvorum_server.api.rest.api import PREFIXES as REST_PREFIXES
-from kvorum_server.initial_cluster import split_address
+from kvorum_server.config.initial_cluster import split_address
 from kvorum_server.monitoring.probes import Check, report
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize

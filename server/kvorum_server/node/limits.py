@@ -19,7 +19,7 @@ from typing import Any
 from kvorum_proto.text.amounts import amount_of
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
 from kvorum_server.cluster_limits import ITEM_BYTES
-from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
+from kvorum_server.config.options import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADER_MARGIN_BYTES = 64 * KIB

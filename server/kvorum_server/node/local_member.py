@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Mapping
 
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, PeerHello
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import InitialCluster, is_wildcard, parse_addresses
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster, is_wildcard, parse_addresses
+from kvorum_server.config.options import Config
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.startup_checks import (
     address_of_member,

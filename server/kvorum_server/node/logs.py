@@ -13,7 +13,7 @@ import sys
 
 import structlog
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 
 get_logger = structlog.get_logger
 

@@ -16,7 +16,7 @@ from kvorum_server.api.native.client_streams import ClientStreams
 from kvorum_server.api.native.hello import HelloCache
 from kvorum_server.api.native.request_streams import RequestStreams
 from kvorum_server.api.native.watch_streams import WatchStreams
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.events import (
     Appended,
     Bootstrapped,

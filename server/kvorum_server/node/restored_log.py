@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from kvorum_proto.peer_pb2 import Bootstrap, CommittedEntry
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.placement.bootstrap import initial_configurations
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DiskTooFull

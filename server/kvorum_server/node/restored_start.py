@@ -11,9 +11,9 @@ from contextlib import closing
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import InitialMember, PeerFrame, PeerHello, PendingRestore
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster
+from kvorum_server.config.options import Config
 from kvorum_server.node.restored_log import write_restored_log
 from kvorum_server.peers.codec import MalformedFrame, parse_frame
 from kvorum_server.peers.handshake import RESET_REMEDY, WIRE_VERSION

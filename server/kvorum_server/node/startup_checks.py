@@ -15,9 +15,9 @@ from collections.abc import Mapping
 from kvorum_proto.agreement import write_quorum_problem
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import InitialCluster, is_wildcard, split_address
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster, is_wildcard, split_address
+from kvorum_server.config.options import Config
 from kvorum_server.placement.bootstrap import choices_of, configured_choices, initial_replicas
 
 

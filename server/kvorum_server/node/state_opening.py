@@ -25,7 +25,7 @@ import secrets
 from collections.abc import Callable
 from pathlib import Path
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.storage.data_directory import (
     STATE_DIRECTORY,

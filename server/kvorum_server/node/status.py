@@ -23,7 +23,7 @@ from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.rules import FROZEN_ALARM
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of
 from kvorum_server.compilation import is_compiled
-from kvorum_server.config import UINT32_MAX, UINT64_MAX
+from kvorum_server.config.options import UINT32_MAX, UINT64_MAX
 from kvorum_server.consensus.quorum import election_quorum, spare_voters, survives, write_quorum
 from kvorum_server.consensus.ready import Status
 from kvorum_server.multigroup.fitness import Fitness

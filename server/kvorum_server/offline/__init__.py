@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 from kvorum_proto.text.shorten import shorten
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
 from kvorum_server.storage.errors import StorageError
 
 TOOLS = {

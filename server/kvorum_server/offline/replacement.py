@@ -18,13 +18,13 @@ from kvorum_proto.files import lost_nodes
 from kvorum_proto.files.durability import make_durably, sync_directory
 from kvorum_proto.files.git_ignore import make_ignored
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PendingRestore
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.loading import options_in
+from kvorum_server.config.options import Config
 from kvorum_server.node.last_backups import BACKUPS_FILE
 from kvorum_server.offline.replay import replayed_catalog
 from kvorum_server.offline.stopped_node import checked_log, locked_log
 from kvorum_server.offline.verify import state_of
-from kvorum_server.options import options_in
 from kvorum_server.storage.data_directory import LOG_DIRECTORY, STATE_DIRECTORY
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.filedisk import LOCK_NAME, FileDisk

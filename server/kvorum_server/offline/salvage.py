@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.cluster_limits import LIMITS_ROW
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.holes import Hole, moved, readable_rows
 from kvorum_server.offline.key_names import commands_of, key_names

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 from itertools import chain
 from pathlib import Path
 
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import Findings

@@ -13,7 +13,7 @@ from kvorum_proto.command_pb2 import MemberInfo, Placement
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.cluster_limits import limits_of
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.offline.log_remains import LogRemains
 from kvorum_server.storage.data_directory import (
     ENGINE_FILE,

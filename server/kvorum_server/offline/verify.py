@@ -17,8 +17,8 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from kvorum_server.offline import ToolOptions
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
 from kvorum_server.offline.report import DirectoryReport, Findings, ReplicaReport

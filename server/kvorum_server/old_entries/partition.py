@@ -10,7 +10,7 @@ from typing import Final, cast
 from kvorum_proto.command_pb2 import DeleteRange, RaiseLimits, Result, Submission
 from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_proto.wire.tokens import TokenRange
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.txn import TxnExecution
 from kvorum_server.kv.machine import KvMachine, Parts
 from kvorum_server.kv.sessions.lease import id_offset_of

@@ -18,8 +18,8 @@ from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of, with_raised
-from kvorum_server.config import UINT32_MAX, Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import UINT32_MAX, Config
 from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
 

@@ -12,7 +12,7 @@ until it needs only entries that the leader has in memory.
 
 from collections import deque
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus.log import entry_bytes
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox

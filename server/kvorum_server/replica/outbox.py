@@ -11,7 +11,7 @@ from typing import Final
 from kvorum_proto.command_pb2 import Result
 from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_server.auth.auditor import Auditor
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Effects, Reply, Transition, Watched
 from kvorum_server.replica.timing import ERROR, ServedRequests, errors_in
 from kvorum_server.storage.record import Record

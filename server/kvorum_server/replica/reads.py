@@ -21,7 +21,7 @@ from itertools import islice
 from typing import Final, Generic, TypeVar
 
 from kvorum_proto.command_pb2 import BUSY, LOCKED, HistoryResult, Query, Result, Txn
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.read_ahead import ReadAhead

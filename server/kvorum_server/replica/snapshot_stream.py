@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import google_crc32c
 
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.storage.engine import SPACE_BYTES, EngineSnapshot, space_prefix
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import ReplicaId, SnapshotChunk, SnapshotMeta

@@ -6,7 +6,7 @@ The chunk protocol is in ``snapshot_stream.py``.
 from collections.abc import Callable
 from typing import Final
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.catch_up import CatchUps
 from kvorum_server.replica.outbox import Outbox

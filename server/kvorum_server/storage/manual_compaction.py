@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
-from kvorum_server.config import MIB
+from kvorum_server.config.options import MIB
 from kvorum_server.storage.disk_space import TableFile
 from kvorum_server.storage.space_guard import FLUSH_SLACK_BYTES, ROW_OVERHEAD_BYTES, SpaceGuard
 

@@ -35,7 +35,7 @@ from rocksdict import (
 )
 
 from kvorum_proto.files.durability import make_durably
-from kvorum_server.config import KIB, MIB, Config
+from kvorum_server.config.options import KIB, MIB, Config
 from kvorum_server.storage.cursor import (
     TOMBSTONES_MAX,
     Cursor,

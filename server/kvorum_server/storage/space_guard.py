@@ -12,7 +12,7 @@ from pathlib import Path
 
 from rocksdict import Rdict
 
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.storage.disk_space import TableFile, largest_compaction, widest_file
 
 PLENTY_BYTES = 16 << 30

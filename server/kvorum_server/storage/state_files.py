@@ -14,7 +14,7 @@ from pathlib import Path
 import google_crc32c
 
 from kvorum_proto.files.staged_file import write_durably
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.storage.data_directory import ENGINE_FILE
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.rocksdb import RocksEngine

@@ -19,7 +19,7 @@ from weakref import WeakSet
 
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX, TLS_SECONDS_MAX
-from kvorum_server.initial_cluster import split_address
+from kvorum_server.config.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import HANDSHAKE_SECONDS, Connection, TrackedProtocol

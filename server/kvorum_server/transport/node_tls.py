@@ -9,8 +9,8 @@ from kvorum_proto.net.certificate_names import Names, names_in, node_host
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
 from kvorum_proto.wire import stream
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, TlsNotSupported
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 
 
 @runtime_checkable

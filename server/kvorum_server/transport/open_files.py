@@ -6,7 +6,7 @@ import resource
 from dataclasses import dataclass
 from typing import Self
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX
 
 FILES_RESERVED = 400

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 
 from kvorum_proto.net.certificate_names import Names
-from kvorum_server.initial_cluster import split_address
+from kvorum_server.config.initial_cluster import split_address
 
 NO_NAMES = Names()
 

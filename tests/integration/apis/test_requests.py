@@ -12,7 +12,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, Inquiry, Proposal, Replies, ServerFrame
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, running_cluster
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 PREAMBLE = """
 import os
 from pathlib import Path
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.storage.errors import DiskTooFull
 from kvorum_server.storage.rocksdb import RocksEngine
 

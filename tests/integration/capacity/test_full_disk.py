@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from kvorum import AsyncClient, Compacted, DiskFull
-from kvorum_server.config import KIB, MIB
+from kvorum_server.config.options import KIB, MIB
 from tests.chaos.disks import Disk
 from tests.chaos.permission import need_mounts
 from tests.chaos.topology import NAME_PREFIX

@@ -19,7 +19,7 @@ from kvorum_server.cluster_limits import (
     node_problem,
     raise_problem,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.kit.cluster import running_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

@@ -16,7 +16,7 @@ from kvorum_proto import etcd_pb2, store_pb2
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello
 from kvorum_proto.wire.stream import ANSWER, HEAD
 from kvorum_server.api.native.client_streams import WIRE_VERSION
-from kvorum_server.initial_cluster import split_address
+from kvorum_server.config.initial_cluster import split_address
 from kvorum_server.transport.open_files import raise_open_file_limit
 from tests.integration.support.node_resources import open_files
 from tests.kit.cluster import (

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from kvorum import DiskFull
-from kvorum_server.config import KIB, MIB
+from kvorum_server.config.options import KIB, MIB
 from tests.integration.support.released import cluster_for_old_rows, stop_all_and_upgrade
 from tests.kit.cluster import Cluster, eventually, running_cluster
 

@@ -14,8 +14,8 @@ from kvorum._cluster.limit_usage import limit_problems
 from kvorum_cli.main import run
 from kvorum_proto.text.amounts import parse_limits
 from kvorum_proto.wire.backup_file import BackupReader
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from kvorum_server.offline.restore import _parse_arguments
 from kvorum_server.transport.open_files import FileBudget
 from tests.kit.cluster import running_cluster

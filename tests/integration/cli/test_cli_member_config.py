@@ -4,7 +4,7 @@ import asyncio
 import tomllib
 
 from kvorum_cli.main import run
-from kvorum_server.options import load
+from kvorum_server.config.loading import load
 from tests.kit.cluster import UNREACHABLE, running_cluster
 from tests.kit.shell import Shell
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import KIB, MIB
+from kvorum_server.config.options import KIB, MIB
 from tests.kit.cluster import Cluster, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 

@@ -7,8 +7,8 @@ import pytest
 from kvorum import AsyncClient, Client, InvalidRequest
 from kvorum.testing import Cluster
 from kvorum_cli.main import run
-from kvorum_server.config_error import ConfigError
-from kvorum_server.options import load
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.loading import load
 
 
 @pytest.fixture(scope="module")

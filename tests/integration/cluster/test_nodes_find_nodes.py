@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, ZoneView
 from kvorum_server.multigroup.membership import REPORT_TICKS

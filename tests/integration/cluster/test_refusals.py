@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, DiskFull, Unavailable, UnknownOutcome
-from kvorum_server.config import OPTIONS, Config, Group
-from kvorum_server.initial_cluster import InitialCluster
-from kvorum_server.options import flag_of
+from kvorum_server.config.initial_cluster import InitialCluster
+from kvorum_server.config.loading import flag_of
+from kvorum_server.config.options import OPTIONS, Config, Group
 from kvorum_server.placement.bootstrap import initial_configurations, make_bootstrap
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import BootstrapRecord, ReplicaCreated

@@ -17,7 +17,7 @@ import pytest
 from kvorum import KvorumError, problems_of
 from kvorum_proto.command_pb2 import CommandBatch, DeleteRange, Put, Range, Submission
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.node.state_opening import open_directory
 from kvorum_server.offline import ToolError

@@ -16,7 +16,7 @@ import kvorum
 import kvorum_proto
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import cli
-from kvorum_server.config import Config
+from kvorum_server.node.node import Config  # its own module differs between releases
 
 
 def parameters(path, function):

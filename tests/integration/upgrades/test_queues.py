@@ -9,7 +9,7 @@ import pytest
 from kvorum import AsyncClient, InvalidRequest
 from kvorum_proto.levels import FEATURE_LEVEL, QUEUES_LEVEL
 from kvorum_proto.wire.backup_file import BackupReader, BackupWriter, ItemsBlock
-from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.config.initial_cluster import InitialCluster
 from kvorum_server.offline.loading import RestoreError
 from kvorum_server.offline.restore import Restore, restore
 from tests.integration.support.released import (

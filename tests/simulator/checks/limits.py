@@ -9,7 +9,7 @@ replaces. They are tested with the shell.
 
 from collections.abc import Iterator
 
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.consensus.core import LOG_OVERRUN
 from kvorum_server.consensus.log import entry_bytes
 from kvorum_server.multigroup.group_requests import FOLLOW_UPS_MAX

@@ -31,7 +31,7 @@ from dataclasses import dataclass, field, replace
 from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Get, Item, Query, Result
 from kvorum_proto.kv_pb2 import WatchEvent
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.rows import events
 from kvorum_server.kv.versions.large_values import with_value

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.overdue import OverdueKeys
 from kvorum_server.types import Entry, EntryKind
 from tests.simulator.checks.checkers import Violation

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.checks.checkers import Violation
 from tests.simulator.checks.limits import check_limits, queues
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, alone, get, put, trio

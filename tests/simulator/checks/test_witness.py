@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.state_machine import MachineStatus
 from kvorum_server.types import Entry, EntryKind

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from random import Random
 
 from kvorum_proto.command_pb2 import Placement
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.consensus.quorum import can_elect, has_quorum

@@ -9,7 +9,7 @@ the start of the log.
 import random
 from collections import deque
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.types import Configuration, Entry, EntryKind, NodeId, ReplicaId, SnapshotMeta

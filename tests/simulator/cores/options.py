@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from random import Random
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus import PROTOCOLS
 
 PROGRESS_EVENTS = {

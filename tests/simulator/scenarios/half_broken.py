@@ -13,7 +13,7 @@ import random
 
 from kvorum import KvorumError
 from kvorum_proto.wire.tokens import partition_of
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
 from tests.simulator.faults.auth import create_user_commands, set_auth_command

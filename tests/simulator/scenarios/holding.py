@@ -20,7 +20,7 @@ from functools import partial
 from kvorum import Locked, TransactionAborted
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum_proto.wire.tokens import partition_of
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.events import TransferRequested
 from kvorum_server.replica.replica import Replica
 from tests.simulator.clients.process import Process

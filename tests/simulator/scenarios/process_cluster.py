@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rows import DECIDED_ROW
 from kvorum_server.kv.versions.mvcc import lease_of
 from kvorum_server.storage.rows import Table, table_end, table_prefix, unescape

@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from kvorum._client import AsyncClient
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.clients.process import Process
 from tests.simulator.faults.schedule import FaultSchedule

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from tests.simulator.options import Options, draw_options, without_faults
 from tests.simulator.simulation import Simulation
 from tests.simulator.world.cluster import Cluster

@@ -12,7 +12,7 @@ import contextlib
 import random
 from dataclasses import replace
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.checks.upkeep import UpkeepCheck
 from tests.simulator.profiles import general_swarm
 from tests.simulator.scenarios.process_cluster import ProcessCluster

@@ -12,7 +12,7 @@ import pytest
 from kvorum import Conflict, DeadlineExceeded, Locked, OutOfBounds
 from kvorum._kv.reservation import Reservation
 from kvorum_proto.command_pb2 import TransactionPart
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.scenarios.process_cluster import run_processes
 from tests.simulator.world.scheduler import MILLISECOND
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum import DeadlineExceeded, LockLost, Put, Unavailable, UnknownOutcome
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.discovery.members import view_of
 from tests.kit.tiers import rotated_after

@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Appended, Bootstrapped, Effects, Event, Proposed, Ticked
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.bootstrap import make_bootstrap

@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.node.health import HUNG_DISK, Health
 from kvorum_server.node.status import alarms
 from tests.simulator.scenarios.process_cluster import quiet_cluster

@@ -2,7 +2,7 @@
 
 from kvorum_proto.command_pb2 import AddUser, Submission
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.node.backup_times import FUTURE_SECONDS_MAX
 from kvorum_server.types import CATALOG_GROUP
 from tests.simulator.scenarios.process_cluster import quiet_cluster

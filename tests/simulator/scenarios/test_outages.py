@@ -12,7 +12,7 @@ from kvorum._core import directory
 from kvorum._kv import revocations
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import quiet_cluster

@@ -11,7 +11,7 @@ from kvorum import InvalidRequest, LimitExceeded, Locked, LockLost, UnknownOutco
 from kvorum._core.results import DECIDED, PREPARED
 from kvorum._io.transaction_ids import new_identity
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import (
     QUIET_CONFIG,

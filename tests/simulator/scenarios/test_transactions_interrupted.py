@@ -12,7 +12,7 @@ import pytest
 
 from kvorum import AsyncClient, KvorumError, LimitExceeded, UnknownOutcome
 from kvorum._transactions.transactions import Protocol, Transaction
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.cancellation import cancel_everywhere
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_processes

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvorum import InvalidRequest
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import TransferRequested
 from kvorum_server.node.status import group_status
 from tests.simulator.scenarios.process_cluster import quiet_cluster

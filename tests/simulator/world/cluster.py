@@ -15,9 +15,9 @@ from hashlib import blake2b
 from kvorum_proto import peer_pb2
 from kvorum_proto.command_pb2 import UNCERTAIN, Result
 from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_server.config.initial_cluster import InitialCluster
 from kvorum_server.consensus.quorum import can_serve
 from kvorum_server.events import Effects
-from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.placement.bootstrap import make_bootstrap
 from kvorum_server.placement.roster import Roster
 from kvorum_server.replica.state_hash import shared_rows

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Bootstrapped, Event, Received
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.local_member import LocalMember

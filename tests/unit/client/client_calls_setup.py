@@ -20,7 +20,7 @@ from kvorum_server.api.native.client_calls import ClientCalls
 from kvorum_server.api.native.client_streams import WIRE_VERSION, ClientStreams
 from kvorum_server.api.native.request_streams import RequestStreams
 from kvorum_server.api.native.watch_streams import WatchStreams
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     Event,
     Proposed,

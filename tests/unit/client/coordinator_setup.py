@@ -11,7 +11,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionOutcome,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 
 PRIMARY, OTHER = 1, 2
 IDENTITY = TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)

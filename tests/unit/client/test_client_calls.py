@@ -17,7 +17,7 @@ from kvorum_server.api.native.client_streams import (
     CLIENT_MESSAGE_BYTES_MAX,
     FRAME_BYTES_MAX,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     Disconnected,
     Event,

@@ -15,9 +15,9 @@ import pytest
 import kvorum
 from kvorum_proto.text.amounts import amount_of
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS
-from kvorum_server.config import OPTIONS, Group, Option
+from kvorum_server.config.loading import CLIENT_VARIABLES, default_of
+from kvorum_server.config.options import OPTIONS, Group, Option
 from kvorum_server.consensus.quorum import election_quorum, majority, write_quorum
-from kvorum_server.options import CLIENT_VARIABLES, default_of
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from kvorum_server.types import Configuration
 from tests.kit.docs import ROOT, anchors
@@ -29,7 +29,7 @@ DOCUMENTS = sorted(
 
 SOURCE_ROOTS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "proto", "tests")
 
-TABLE_START = "<!-- Generated from server/kvorum_server/config.py by `make fix`. -->\n"
+TABLE_START = "<!-- Generated from server/kvorum_server/config/options.py by `make fix`. -->\n"
 TABLE_END = "<!-- End of generated text. -->\n"
 
 

@@ -71,7 +71,7 @@ def test_library_is_complete_after_the_cli_has_deferred_it() -> None:
 NODE = """
 import os, signal, threading
 from kvorum_server.__main__ import serve
-from kvorum_server.options import load
+from kvorum_server.config.loading import load
 import kvorum
 
 def write_and_stop():

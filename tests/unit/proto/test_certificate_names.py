@@ -3,8 +3,8 @@
 import pytest
 
 from kvorum_proto.net.certificate_names import Names, names_in, parse_san_patterns, parse_serial
-from kvorum_server.config_error import ConfigError
-from kvorum_server.options import load
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.loading import load
 
 PATTERNS = parse_san_patterns("uri:spiffe://example.org/sa/*, DNS:*.Apps.example.org,email:*@a.org")
 

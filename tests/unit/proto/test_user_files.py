@@ -10,8 +10,8 @@ from kvorum_cli.local.cluster import load_manifest
 from kvorum_cli.main import run
 from kvorum_cli.settings import UserPath
 from kvorum_proto.files.user_files import decode_text, expand_home
-from kvorum_server.config_error import ConfigError
-from kvorum_server.options import load
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.loading import load
 
 TEXT = "name = 'n1' # Größe 日本\n"
 

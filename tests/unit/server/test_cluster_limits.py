@@ -6,7 +6,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_server import cluster_limits
 from kvorum_server.auth.auditor import described
 from kvorum_server.cluster_limits import MAXIMA, limits_of, node_problem, raise_problem, with_raised
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.node.limits import LargestMessages, make_consistent
 from kvorum_server.node.status import cluster_usage

@@ -40,7 +40,7 @@ from kvorum_server.api.native.client_streams import ClientStreams
 from kvorum_server.api.native.request_streams import RequestStreams
 from kvorum_server.api.native.watch_streams import WatchStreams
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Event
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.storage.engine import Engine

@@ -29,7 +29,7 @@ from kvorum_server.api.backend.request_rules import REQUEST_MARGIN_BYTES
 from kvorum_server.api.backend.sdk import Dialled
 from kvorum_server.api.backend.user_clients import UserClients
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.initial_cluster import is_wildcard, split_address
+from kvorum_server.config.initial_cluster import is_wildcard, split_address
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 

@@ -9,7 +9,7 @@ from kvorum import Busy
 from kvorum_server.api.backend.hold import Hold
 from kvorum_server.api.native.load_shedding import FairShareLimiter
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.http2.budgets import REQUEST_BYTES_MAX
 
 PAGE_BYTES: Final = 1 << 20

@@ -39,7 +39,7 @@ from kvorum_server.api.http.origins import ForbiddenOrigin, check_origin, origin
 from kvorum_server.api.http.requests import SESSION_COOKIE, SESSION_LENGTH, TOKEN_COOKIE, caller_of
 from kvorum_server.api.native.logins import LoginRejected, Logins
 from kvorum_server.auth.permissions import Permissions
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 

@@ -30,7 +30,7 @@ from kvorum_server.api.etcd.json_exchange import (
 from kvorum_server.api.http.api_calls import ApiCalls
 from kvorum_server.api.http.origins import ForbiddenOrigin, check_origin, origin_to_check
 from kvorum_server.api.http.requests import connection_of
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.call_guard import CallGuard, NoLogin, requirement_of
 from kvorum_server.transport.paced_task import Paced
 from kvorum_server.transport.pacing import Lane

@@ -20,7 +20,7 @@ from kvorum_server.api.etcd.writes import (
     without_previous,
 )
 from kvorum_server.api.native.reclaim_service import ReclaimService
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.status import Status
 
 

@@ -18,7 +18,7 @@ from kvorum_server.api.backend.statuses import LEASE_TTL_TOO_LARGE, TIMED_OUT
 from kvorum_server.api.etcd.context import Context, EtcdMethod, batch_of, check_size, parse, unary
 from kvorum_server.api.etcd.errors import EtcdError
 from kvorum_server.api.etcd.renewals import Renewals
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 
 TTL_SECONDS_MIN: Final = 2
 """The minimum TTL of a lease. As in etcd, a shorter requested TTL is rounded up to this value."""

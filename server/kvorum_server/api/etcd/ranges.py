@@ -13,7 +13,7 @@ from kvorum_server.api.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.api.etcd.selection import RangeSelection, has_filters
 from kvorum_server.api.etcd.spans import Span
 from kvorum_server.api.etcd.writes import MissingRead
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.status import Status
 
 # These two are not Final, so that tests can lower them in the compiled module too.

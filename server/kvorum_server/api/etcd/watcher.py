@@ -20,7 +20,7 @@ from kvorum_server.api.backend.subscription import (
 )
 from kvorum_server.api.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.api.etcd.keyspace import Keyspace
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.watches.watch import JOINED_BYTES_MAX
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES
 from kvorum_server.transport.status import Status

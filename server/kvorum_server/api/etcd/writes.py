@@ -13,7 +13,7 @@ from kvorum_server.api.etcd.errors import LEASE_PROVIDED, VALUE_PROVIDED, EtcdEr
 from kvorum_server.api.etcd.keyspace import Keyspace
 from kvorum_server.api.etcd.selection import RangeSelection
 from kvorum_server.api.etcd.spans import Span, overlay
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.validation import TXN_TOTAL_FACTOR
 from kvorum_server.transport.status import Status
 

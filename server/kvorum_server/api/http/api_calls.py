@@ -11,7 +11,7 @@ from aiohttp import web
 
 from kvorum_server.api.backend.backend import Backend
 from kvorum_server.api.backend.limits import StreamLimit
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
 from kvorum_server.transport.http2.plain_call import PlainCall
 from kvorum_server.transport.pacing import Pacer

@@ -27,7 +27,7 @@ from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, INVALID_REQUEST, UNAVAILABLE, WRONG_GROUP, Error
 from kvorum_proto.wire.backup_file import checksum_of
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.group_view import GroupView, Slice, slices
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.transport.call_guard import status_of

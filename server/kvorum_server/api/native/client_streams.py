@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import UNAUTHENTICATED, UNAVAILABLE, Error
 from kvorum_proto.kv_pb2 import ClientFrame, EncodedServerFrame, ServerHello, WatchFrame
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import UNPRIVILEGED_CONNECTIONS_MAX, exceeded_limit
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event
 from kvorum_server.multigroup.access import Access
 from kvorum_server.transport.frame_stream import Item, QueuedStream

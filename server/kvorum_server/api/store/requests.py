@@ -13,7 +13,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.api.backend.request_rules import REQUEST_MARGIN_BYTES, checked_key
 from kvorum_server.api.backend.sdk import TXN_DEPTH_MAX
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.validation import count_txn
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.request_ids import DIGEST_BYTES

@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.wire.rules import TOO_FULL_FOR_RANGE
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.mvcc import Versions
 

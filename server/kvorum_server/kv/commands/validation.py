@@ -39,7 +39,7 @@ from kvorum_proto.wire.queue_keys import ADDED_JOBS_MAX, NAME_BYTES_MAX, PAYLOAD
 from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rejection import Rejection, check_token, duplicate_key
 from kvorum_server.kv.sessions.request_ids import check_request
 from kvorum_server.state_machine import CATALOG_COMMANDS, SEQUENTIAL_DIGITS

@@ -15,7 +15,7 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, StoredLimits, Submission
 from kvorum_server.cluster_limits import RAISE_REMEDY
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rejection import ERROR_TAG, Rejection, encoded_error, text_bytes
 from kvorum_server.kv.rows import REQUEST_BYTES, REQUEST_PERIOD, encoded_owner
 from kvorum_server.storage.overlay import Overlay

@@ -15,7 +15,7 @@ See ``kv/rows.py`` for the tables and their rows.
 from collections import deque
 from typing import Final
 
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,

@@ -6,7 +6,7 @@ The generators of this module yield None when they must continue in a later turn
 from collections.abc import Iterator
 from typing import Final
 
-from kvorum_server.config import MIB
+from kvorum_server.config.options import MIB
 from kvorum_server.kv.versions.cache import RowCache
 from kvorum_server.kv.versions.large_values import (
     LARGE_VERSION_BYTES,

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range, Result
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.large_values import Values
 from kvorum_server.kv.versions.mvcc import fill_item
 from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot

@@ -11,7 +11,7 @@ This module only decides which compaction the leader proposes.
 from bisect import bisect_left
 from typing import Final, NamedTuple
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rows import EVENT_KEY, EVENT_ROW, HAS_TRAILER
 from kvorum_server.kv.versions.mvcc import Versions
 from kvorum_server.kv.versions.timeline import trailer_of

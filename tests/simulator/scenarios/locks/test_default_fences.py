@@ -11,7 +11,7 @@ from kvorum._kv.enclosing import Block
 from kvorum._kv.fence import Fence
 from kvorum._kv.fencing import fencing_of
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import run_client, run_processes
 

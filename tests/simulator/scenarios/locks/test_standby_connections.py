@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import AsyncClient
 from kvorum._kv.renewal import RENEWALS_PER_TTL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.clients.process import Process, ProcessClient, ProcessStream
 from tests.simulator.scenarios.process_cluster import ProcessCluster, quiet_cluster
 

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from kvorum import ClientClosed, Locked
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.world.scheduler import MILLISECOND

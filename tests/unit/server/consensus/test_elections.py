@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.elections import Elections
 from kvorum_server.consensus.paxos import Paxos

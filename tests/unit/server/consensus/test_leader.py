@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto.levels import OLDEST_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.health import LOST_PROBES_MAX
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES

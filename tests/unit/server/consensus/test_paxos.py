@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.paxos import REPLICAS_MAX, LogRecovery, Paxos
 from kvorum_server.consensus.ready import Ready, Role

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.raft import Raft
 from kvorum_server.consensus.ready import ImpossibleMessage, ProposeRejection, Ready, Role

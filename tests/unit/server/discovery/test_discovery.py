@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster, discovery_name
+from kvorum_server.config.options import Config
 from kvorum_server.discovery.members import view_of
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, ZoneView
@@ -18,7 +19,6 @@ from kvorum_server.discovery.search import (
     join_or_bootstrap,
 )
 from kvorum_server.events import PeerConnected, PeerDisconnected, Stopping
-from kvorum_server.initial_cluster import InitialCluster, discovery_name
 from kvorum_server.transport.node_tls import NodeDialler
 from tests.kit.cluster import UNREACHABLE, free_ports
 from tests.unit.server.multigroup.manager_setup import Machine, trio

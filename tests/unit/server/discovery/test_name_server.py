@@ -12,7 +12,7 @@ import pytest
 import uvloop
 from dns.message import Message
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.discovery.answers import DnsResponder
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.rate_limit import Counts

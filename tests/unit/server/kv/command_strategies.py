@@ -18,7 +18,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 
 CONFIG = Config(
     range_keys_max=3,

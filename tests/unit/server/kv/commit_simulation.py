@@ -30,7 +30,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.state_machine import DeferredRequest
 from tests.unit.server.kv.kv_harness import Harness
 

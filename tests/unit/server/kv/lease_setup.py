@@ -1,6 +1,6 @@
 """A lease table without the rest of the state machine."""
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.storage.overlay import Overlay
 from tests.kit.memory_engine import MemoryEngine

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.transactions.backlog import WINDOW
 from kvorum_server.kv.transactions.transaction import LISTED_MAX
 from tests.unit.server.kv.kv_harness import Harness

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_proto.command_pb2 import Compact, Delete, ErrorCode, Put, SkipRevisions, Submission
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rows import CHUNK_BYTES
 from kvorum_server.kv.versions.compaction import EVENT_BYTES, SAMPLES, Cleaner, Retention
 from kvorum_server.storage.overlay import Overlay

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode, Query, Range, Result, Submission
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.counts import RANGES_MAX, Counts
 from tests.unit.server.kv.counting_engine import CountingEngine
 from tests.unit.server.kv.kv_harness import Harness

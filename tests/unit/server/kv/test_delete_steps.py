@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from kvorum_proto.command_pb2 import Delete, DeleteRange, Operation, Submission, Txn
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import KIB
+from kvorum_server.config.options import KIB
 from kvorum_server.kv.commands.sweep import DELETE_STEP_BYTES
 from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import Harness

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode, Submission
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.unit.server.kv.kv_harness import Harness
 
 FAILING = {"put": {"key": b"k", "lease": 404}}

@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.event_details import details_by_position
 from kvorum_server.kv.versions.timeline import trailer_of
 from kvorum_server.storage.rows import Table

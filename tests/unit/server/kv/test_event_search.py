@@ -5,7 +5,7 @@ import random
 import pytest
 
 from kvorum_proto.command_pb2 import Compact, Delete, HistoryQuery, Query, Submission
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.event_search import CURSOR
 from tests.unit.server.kv.history_setup import changes, dated, put
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import FROZEN, Query, Submission
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.transaction_setup import OTHER, PRIMARY, decide, finish, prepare, puts
 

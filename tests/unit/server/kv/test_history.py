@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.command_pb2 import Delete, DeleteRange, Operation, Put, Range, Submission, Txn
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.history import WALKED_MAX, History
 from kvorum_server.kv.versions.mvcc import value_of
 from kvorum_server.storage.engine import Engine

@@ -11,7 +11,7 @@ from kvorum_proto.command_pb2 import (
     Put,
     TransactionPart,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.transactions.intents import Intents
 from kvorum_server.kv.versions.scan import Budget

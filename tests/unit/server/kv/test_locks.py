@@ -12,7 +12,7 @@ from kvorum_proto.command_pb2 import (
     RangeRead,
     TransactionPart,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.locks import LockTable, is_in_range
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.mvcc import Versions

@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.operations import INTEGER_MAX, INTEGER_MIN
 from kvorum_server.kv.commands.txn import Path
 from kvorum_server.kv.machine import KvMachine

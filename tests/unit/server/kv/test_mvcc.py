@@ -15,7 +15,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.rows import CHUNK_BYTES, HistoryKind, events, is_tombstone, mod_revision
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.history import History

@@ -11,7 +11,7 @@ import kvorum
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import BUSY, CONFLICT, LOCKED, Get, Put, Query, Submission
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.overdue import named_keys
 from kvorum_server.kv.commands.ttl_pacing import LAG_MS_MAX, TtlPacing
 from kvorum_server.kv.sessions.lease import timestamp_command

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import Compare, Submission
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.prefetch import SAMPLE_STRIDE
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
 from tests.unit.server.kv.kv_harness import CountingEngine, Harness

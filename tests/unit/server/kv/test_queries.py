@@ -15,7 +15,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.wire.tokens import TokenRange
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection

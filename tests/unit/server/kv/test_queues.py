@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire import queue_keys as keys
 from kvorum_proto.wire.queue_keys import FAILED, HALTED, HELD, LINE, PAUSED, PAYLOAD, digits_of
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
 from tests.unit.server.kv.kv_harness import CountingEngine, Harness
 from tests.unit.server.kv.queue_setup import PAUSE, QUEUE, RESUME, add, claim, key

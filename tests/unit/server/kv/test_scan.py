@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import Delete, Put, Query, Range, Submission
 from kvorum_proto.etcd_pb2 import KeyValue, RangeResponse
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.scan import COUNTS_MAX, MARK_KEYS, Marks
 from tests.unit.server.kv.counting_engine import CountingEngine
 from tests.unit.server.kv.kv_harness import Harness

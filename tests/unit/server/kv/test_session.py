@@ -12,7 +12,7 @@ from kvorum_proto.command_pb2 import (
     SessionOpen,
     Submission,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.sessions.generated_ids import POSITION_BITS
 from kvorum_server.kv.sessions.session import EXPIRY_ROWS
 from kvorum_server.storage.rows import Table

@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.timeline_queries import CURSOR
 from kvorum_server.kv.versions.timeline import trailer_of
 from kvorum_server.storage.rows import Table

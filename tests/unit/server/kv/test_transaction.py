@@ -27,7 +27,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
 from kvorum_server.kv.transactions.queue_entries import WAIT_MS_MIN
 from tests.unit.server.kv.kv_harness import Harness

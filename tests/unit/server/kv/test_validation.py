@@ -23,7 +23,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.wire.tokens import TokenRange
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.validation import Validator
 
 CONFIG = Config(

@@ -8,7 +8,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.unit.server.kv.kv_harness import Harness
 
 PRIMARY, OTHER = 1, 2

@@ -5,7 +5,7 @@ from random import Random
 
 from kvorum_proto.command_pb2 import Error, Item
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Effects, Event, WatchesRequested
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.rows import Table

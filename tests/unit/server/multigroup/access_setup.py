@@ -4,7 +4,7 @@ import dataclasses
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     Proposed,
     Queried,

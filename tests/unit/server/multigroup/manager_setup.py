@@ -12,7 +12,7 @@ from typing import TypeVar
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     Appended,
     Bootstrapped,

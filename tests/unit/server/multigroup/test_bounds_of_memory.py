@@ -4,7 +4,7 @@ import dataclasses
 import itertools
 
 from kvorum_proto.command_pb2 import BUSY
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Bootstrapped, Received, Ticked
 from kvorum_server.types import AppendRequest, AppendResponse, Entry, EntryKind, Envelope
 from tests.unit.server.multigroup.manager_setup import (

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import DISK_FULL, Compact, Submission
-from kvorum_server.config import KIB
+from kvorum_server.config.options import KIB
 from kvorum_server.events import Proposed
 from kvorum_server.kv.commands.delete_pacing import PAUSED
 from kvorum_server.multigroup.checkpoints import FULL_DISK_MS

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Proposed
 from kvorum_server.multigroup.group_requests import EARLY_RETRIES_MAX, RETRY_TICKS_MIN
 from kvorum_server.multigroup.leadership import hand_over

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster
+from kvorum_server.config.options import Config
 from kvorum_server.events import Bootstrapped
-from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.offline.restore import restore
 from tests.unit.server.multigroup.manager_setup import CONFIG, Machine

@@ -3,7 +3,7 @@
 import dataclasses
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Proposed, Ticked
 from tests.unit.server.multigroup.lease_commands import TTL_MS, grant, keep_alive
 from tests.unit.server.multigroup.manager_setup import (

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import PeerDisconnected
 from tests.unit.server.multigroup.manager_setup import trio
 

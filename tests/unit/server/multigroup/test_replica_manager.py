@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     Appended,
     Bootstrapped,

@@ -4,7 +4,7 @@ import dataclasses
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.wire.rules import STORAGE_QUOTA
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Ticked
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.space import FLUSH_MS, DiskSpace

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.node.node import Node
 from tests.kit.cluster import eventually, free_ports
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster
+from kvorum_server.config.options import Config
 from kvorum_server.node.startup_checks import address_warning, check_first_start, check_restart
 from kvorum_server.placement.bootstrap import make_bootstrap
 

@@ -10,7 +10,7 @@ import pytest
 
 PROGRAM = """
 import structlog
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.node.logs import configure
 configure(Config(log_format="{}"))
 structlog.get_logger().info("serving", address="127.0.0.1:7400")

@@ -11,8 +11,8 @@ import pytest
 import structlog
 
 from kvorum_proto.kv_pb2 import ServerHello
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from kvorum_server.events import Flushed, Proposed, Received
 from kvorum_server.node import logs
 from kvorum_server.node.node import Node

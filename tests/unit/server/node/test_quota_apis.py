@@ -15,7 +15,7 @@ from kvorum_proto import etcd_pb2 as pb
 from kvorum_proto import store_pb2
 from kvorum_proto.command_pb2 import DISK_FULL
 from kvorum_server.api.backend.statuses import NO_SPACE
-from kvorum_server.config import KIB, MIB
+from kvorum_server.config.options import KIB, MIB
 from tests.kit.cluster import eventually
 from tests.kit.local_etcd_api import LocalEtcdApi, failure, serving
 

@@ -11,7 +11,7 @@ from random import Random
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.events import Appended, Bootstrapped, Effects, Event, Flushed, Proposed, Ticked
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.storage.filedisk import FileDisk

@@ -17,8 +17,8 @@ from kvorum_proto.wire.backup_file import (
     encode_item,
     encode_lease,
 )
-from kvorum_server.config import Config
-from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.config.initial_cluster import InitialCluster
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.group_view import slices
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.offline.restore import (

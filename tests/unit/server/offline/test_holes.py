@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.offline.holes import Hole, readable_rows
 from kvorum_server.offline.partial_state import touches
 from kvorum_server.storage.engine import space_prefix

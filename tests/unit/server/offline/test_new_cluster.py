@@ -8,7 +8,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.files.lost_nodes import read_lost_nodes
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
 from kvorum_server.events import Proposed
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.new_cluster import force_new_cluster

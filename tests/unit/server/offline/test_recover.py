@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.offline import TOOLS, ToolError, run
 from kvorum_server.offline.recover import EntryName, skip_entry
 from kvorum_server.offline.verify import show_entry, verify

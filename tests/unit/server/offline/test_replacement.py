@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvorum_server import offline
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from kvorum_server.node.restored_start import complete_restore
 from kvorum_server.storage.pending_restore import read_pending
 from kvorum_server.transport.node_tls import NodeDialler

@@ -16,9 +16,9 @@ from kvorum_proto.wire.backup_file import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server import offline
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import InitialCluster
+from kvorum_server.config.options import Config
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.group_view import REVISION_BUMP_DEFAULT
 from kvorum_server.offline.loading import RestoreError

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.storage.errors import DirectoryInUse

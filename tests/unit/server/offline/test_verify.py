@@ -10,8 +10,8 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import FINDINGS_MAX, DirectoryReport, Finding, Findings
 from kvorum_server.offline.row_check import RowCheck

@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from kvorum_proto.command_pb2 import CommandBatch, Item, Query, Result, Submission
-from kvorum_server.config import MIB, Config
+from kvorum_server.config.options import MIB, Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.rows import SESSION_RESULT, SESSION_ROW
 from kvorum_server.kv.versions.timeline import ENTRY_TIME, TIME_TAG

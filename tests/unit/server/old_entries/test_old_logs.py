@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.old_entries.partition import load_partition, needs_other_machine
 from kvorum_server.types import Entry
 from tests.unit.server.old_entries.old_logs import LOGS, RECORDED, Partition

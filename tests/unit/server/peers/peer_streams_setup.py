@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Event
 from kvorum_server.peers.handshake import LocalNode
 from kvorum_server.peers.peer_streams import (

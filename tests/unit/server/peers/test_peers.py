@@ -16,7 +16,7 @@ from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello
 from kvorum_proto.wire.stream import StreamBroken, dial
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     Bootstrapped,
     JoinRequested,

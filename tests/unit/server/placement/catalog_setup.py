@@ -9,7 +9,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.old_entries.catalog import catalog_class
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind

@@ -9,8 +9,8 @@ import pytest
 
 from kvorum_proto import agreement
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.placement.bootstrap import (
     CATALOG_VOTERS_MAX,

@@ -1,7 +1,7 @@
 """Takes commands through the checks of admission, without a replica."""
 
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Proposed
 from kvorum_server.replica.admission.checks import check_commands, mark_yielding
 from kvorum_server.replica.admission.parsing import parse

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.config import KIB, Config
+from kvorum_server.config.options import KIB, Config
 from kvorum_server.events import Bootstrapped, EntriesRead
 from kvorum_server.node.log_reads import LogReads
 from kvorum_server.node.log_writer import LogWriter

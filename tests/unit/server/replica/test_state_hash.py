@@ -9,7 +9,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.batching import Admitted, Batcher
 from kvorum_server.replica.state_hash import StateHasher, row_hash, shared_rows

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import KIB, MIB, Config
+from kvorum_server.config.options import KIB, MIB, Config
 from kvorum_server.storage.disk_space import TableFile, largest_compaction
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.rocksdb import RocksEngine

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.storage.cursor import TOMBSTONES_MAX
 from kvorum_server.storage.gaps import GAPS_MAX, Gaps
 from kvorum_server.storage.rocksdb import RocksEngine

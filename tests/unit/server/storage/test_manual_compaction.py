@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import KIB, MIB, Config
+from kvorum_server.config.options import KIB, MIB, Config
 from kvorum_server.storage import manual_compaction
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.rocksdb import RocksEngine

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Appended, Bootstrapped, Ticked
 from kvorum_server.node import state_opening
 from kvorum_server.node.state_opening import is_state_damage, open_state, record_corruption

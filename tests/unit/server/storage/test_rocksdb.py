@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from rocksdict import Options, Rdict
 
-from kvorum_server.config import KIB, MIB, Config
+from kvorum_server.config.options import KIB, MIB, Config
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.errors import (
     DirectoryInUse,
@@ -267,7 +267,7 @@ KEY_COUNT = 50
 WRITER = """
 import sys, threading
 from pathlib import Path
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.storage.rocksdb import RocksEngine
 from tests.unit.server.storage.test_rocksdb import APPLIED, CONFIG, KEY_COUNT, key
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Received, Ticked
 from kvorum_server.replica.snapshot_stream import (
     BYTES_PER_EXTRA_TICK,

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire import stream
-from kvorum_server.initial_cluster import split_address
+from kvorum_server.config.initial_cluster import split_address
 from kvorum_server.transport import connection, protocol_detector
 from kvorum_server.transport.handshake_queue import STARTS_PER_ITERATION
 from tests.kit.certificates import Authority

@@ -6,9 +6,9 @@ import pytest
 
 from kvorum_proto.net import tls as module
 from kvorum_proto.net.tls import TlsFiles
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
-from kvorum_server.options import load
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.loading import load
+from kvorum_server.config.options import Config
 from kvorum_server.transport.node_tls import open_tls
 from tests.kit.certificates import Authority
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.transport.open_files import FILES_RESERVED, FileBudget
 from kvorum_server.transport.rejections import LOG_INTERVAL_SECONDS, Limit, Rejections
 from kvorum_server.transport.unauthenticated import (

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum import Busy
 from kvorum_server.api.backend.limits import Limits
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 
 LARGE = Config().log_inflight_bytes_max
 

@@ -22,7 +22,7 @@ from kvorum_server.api.backend.local_reads import WAIT_SECONDS_MAX
 from kvorum_server.api.backend.local_stream import LocalStream
 from kvorum_server.api.native.request_streams import RequestStream
 from kvorum_server.api.store.requests import parse
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import Queried
 from kvorum_server.node.node import Node
 from tests.kit.access import ANONYMOUS_CALLER

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.api.etcd import cluster, maintenance
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.kit.cluster import eventually
 from tests.kit.local_etcd_api import failure, serving
 

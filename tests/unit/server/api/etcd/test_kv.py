@@ -11,8 +11,8 @@ from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.api.backend import local_reads, statuses
 from kvorum_server.api.etcd import api, context, errors, keyspace, kv, ranges, selection
 from kvorum_server.api.etcd.writes import count_operations
-from kvorum_server.config import Config
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.options import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.kv.machine import KvMachine
 from tests.kit.access import ANONYMOUS_CALLER

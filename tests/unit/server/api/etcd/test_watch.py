@@ -10,7 +10,7 @@ from kvorum_server.api.backend import statuses
 from kvorum_server.api.etcd.watch import DUPLICATE_ID, EMPTY_RANGE
 from kvorum_server.api.etcd.watch_progress import NO_WATCH
 from kvorum_server.api.etcd.watcher import Buffers
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from tests.kit.cluster import eventually
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import ALL_KEYS, WatchClient, changes_of

@@ -19,7 +19,7 @@ from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import ItemsBlock, LeasesBlock, checksum_of
 from kvorum_server.api.native import backup_service
 from kvorum_server.api.native.backup_service import BackupService
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.kv.versions.group_view import GroupView
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.transport.context import ServicerContext

@@ -11,7 +11,7 @@ from kvorum_server.api.native.logins import LoginRejected
 from kvorum_server.auth.attempts import FAILURES_MAX, Attempts
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.permissions import Permissions
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status

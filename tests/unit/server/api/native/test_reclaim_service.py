@@ -9,7 +9,7 @@ import pytest
 from kvorum import AsyncClient, Unavailable
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.api.native.reclaim_service import ReclaimService
-from kvorum_server.config import KIB, MIB
+from kvorum_server.config.options import KIB, MIB
 from kvorum_server.multigroup.reclaim import NO_SPACE
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from tests.kit.local_etcd_api import LocalEtcdApi, failure, serving

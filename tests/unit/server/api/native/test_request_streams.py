@@ -10,7 +10,7 @@ from kvorum_proto.kv_pb2 import (
     EncodedServerFrame,
 )
 from kvorum_server.api.native.client_streams import FRAME_BYTES_MAX
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     BackpressureOff,
     BackpressureOn,

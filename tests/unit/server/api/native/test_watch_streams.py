@@ -17,7 +17,7 @@ from kvorum_proto.kv_pb2 import (
 )
 from kvorum_server.api.native.client_streams import FRAME_BYTES_MAX, WIRE_VERSION
 from kvorum_server.api.native.watch_streams import frames_of
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.events import (
     BackpressureOff,
     BackpressureOn,

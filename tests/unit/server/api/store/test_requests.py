@@ -30,7 +30,7 @@ from kvorum_server.api.backend.statuses import (
 )
 from kvorum_server.api.backend.user_clients import USERS_KEPT, UserClients, key_of
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 from kvorum_server.node.node import Node
 from kvorum_server.transport.status import Status
 from tests.kit.access import ANONYMOUS_CALLER

@@ -15,7 +15,7 @@ from typing import Self
 
 from kvorum_proto.net import endpoints
 from kvorum_proto.net.endpoints import DnsName, parse_endpoint
-from kvorum_server.config_error import ConfigError
+from kvorum_server.config.errors import ConfigError
 
 HASH_BYTES = 16
 

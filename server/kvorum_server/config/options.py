@@ -1,7 +1,7 @@
 """All options of a node, in one immutable value that is parsed and validated at startup.
 
 A field's name includes its unit. Its `Option` generates ``kvorum-server --help`` and the tables in
-``docs/operate/configuration.md``. ``options.py`` loads the values.
+``docs/operate/configuration.md``. ``loading.py`` loads the values.
 
 Most limits are defined here, not in the code that enforces them, so that the simulator can shrink
 them (a batch of one command, a 4 KiB segment) to exercise rare paths.
@@ -18,8 +18,8 @@ from typing import Any
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, PROTOCOLS, REPLICAS_DEFAULT_HELP
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.net.certificate_names import parse_san_patterns
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import (
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import (
     InitialCluster,
     check_name,
     discovery_name,

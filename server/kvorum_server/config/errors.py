@@ -1,4 +1,4 @@
-"""The error for invalid options, apart from ``config.py`` so that the checks can import it."""
+"""The error for invalid options, apart from ``options.py`` so that the checks can import it."""
 
 
 class ConfigError(ValueError):

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
-from kvorum_server.config import Config
+from kvorum_server.config.options import Config
 
 EQUIVALENTS: Mapping[str, str] = {
     "data_dir": "data",

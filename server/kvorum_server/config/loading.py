@@ -1,9 +1,8 @@
 """Load a Config from flags, the environment, a TOML file and defaults, in that precedence.
 
-Every field of :class:`~kvorum_server.config.Config` is a flag (``--tick-ms``), an environment
-variable (``KVORUM_TICK_MS``) and a TOML key (``tick_ms``). The only other option is ``--config``
-(``KVORUM_CONFIG``), which names the file. An error is one line that states the source of the value,
-the value and what is expected.
+Every field of ``Config`` is a flag (``--tick-ms``), an environment variable (``KVORUM_TICK_MS``)
+and a TOML key (``tick_ms``). The only other option is ``--config`` (``KVORUM_CONFIG``), which names
+the file. An error is one line that states the source of the value, the value and what is expected.
 """
 
 import argparse
@@ -22,12 +21,12 @@ from kvorum_proto.files.user_files import data_directory, decode_text, expand_ho
 from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.text.amounts import amount_of, parse_amount, unit_of
 from kvorum_proto.text.stray_characters import check_stray_characters
-from kvorum_server.config import OPTIONS, Config, Group
-from kvorum_server.config_error import ConfigError
-from kvorum_server.etcd_options import etcd_hint
-from kvorum_server.initial_cluster import (
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.etcd_hints import etcd_hint
+from kvorum_server.config.initial_cluster import (
     InitialCluster,
 )
+from kvorum_server.config.options import OPTIONS, Config, Group
 
 PREFIX = "KVORUM_"
 FILE_BYTES_MAX = 1 << 20

@@ -4,8 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum_server.config_error import ConfigError
-from kvorum_server.initial_cluster import HASH_BYTES, InitialCluster, check_name, split_address
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.initial_cluster import (
+    HASH_BYTES,
+    InitialCluster,
+    check_name,
+    split_address,
+)
 
 THREE = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
 

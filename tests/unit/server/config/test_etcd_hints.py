@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum_server.etcd_options import etcd_hint
+from kvorum_server.config.etcd_hints import etcd_hint
 
 
 @pytest.mark.parametrize(

@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.config import MIB, OPTIONS, Config, Group
-from kvorum_server.config_error import ConfigError
-from kvorum_server.etcd_options import EQUIVALENTS
-from kvorum_server.options import (
+from kvorum_server.config.errors import ConfigError
+from kvorum_server.config.etcd_hints import EQUIVALENTS
+from kvorum_server.config.loading import (
     FILE_BYTES_MAX,
     default_of,
     flag_of,
@@ -18,6 +17,7 @@ from kvorum_server.options import (
     unit_of,
     variable_of,
 )
+from kvorum_server.config.options import MIB, OPTIONS, Config, Group
 from tests.kit.docs import ROOT
 
 NAMES = [option.name for option in dataclasses.fields(Config)]

@@ -1,0 +1,1 @@
+"""A node's options: their definitions, and how they are loaded."""
