@@ -17,12 +17,12 @@ from pathlib import Path
 
 from bench.large import GIB, Results
 from kvorum import AsyncClient
-from kvorum._archive.change_feed import Cut
 from kvorum._archive.clusters import locate
 from kvorum._archive.objects import Archive
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.store import DirectoryStore
-from kvorum._archive.tail import NewBase, Tail, append
+from kvorum_cli.archiver.change_feed import Cut
+from kvorum_cli.archiver.tail import NewBase, Tail, append
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.command_pb2 import ChangePage

@@ -11,13 +11,13 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
 from kvorum import Compacted, KvorumError, WrongCluster
-from kvorum._archive.archiver import Archiver
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.lookup import NotCovered
 from kvorum._archive.objects import show_nothing
-from kvorum._archive.options import Options
 from kvorum._archive.segment_file import SegmentReader
 from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
+from kvorum_cli.archiver.archiver import Archiver
+from kvorum_cli.archiver.options import Options
 from tests.archive_model.evidence import Evidence, Save
 from tests.archive_model.workload import SPREAD_SECONDS
 from tests.simulator.world.scheduler import SECOND

@@ -3,12 +3,13 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvorum._archive import changes, leases, retention
-from kvorum._archive.change_feed import ChangeFeed
+from kvorum._archive import changes, leases
 from kvorum._archive.changes import SelectedChanges
 from kvorum._archive.lookup import Index
 from kvorum._archive.merge import Merge
-from kvorum._archive.tail import Tail
+from kvorum_cli.archiver import retention
+from kvorum_cli.archiver.change_feed import ChangeFeed
+from kvorum_cli.archiver.tail import Tail
 from kvorum_proto.archive_pb2 import SegmentHeader
 from tests.archive_model.scenario import Scenario
 from tests.archive_model.transfers import Transfers

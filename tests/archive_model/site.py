@@ -12,11 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum._archive import archiver, bases, change_feed, reporter, retention
 from kvorum._client import AsyncClient
 from kvorum._cluster import backup
 from kvorum._io.environment import Environment
 from kvorum._undo import sources
+from kvorum_cli.archiver import archiver, bases, change_feed, reporter, retention
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.api.native.backup_service import BackupService

@@ -16,18 +16,18 @@ from itertools import pairwise
 import click
 
 from kvorum import AsyncClient, InvalidRequest
+from kvorum_cli.archiver.archiver import Archiver
+from kvorum_cli.archiver.change_feed import ChangeFeed
+from kvorum_cli.archiver.options import Options
+from kvorum_cli.archiver.reporter import reported_location
 from kvorum_cli.calls import call
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals.archive import (
-    Archiver,
-    ChangeFeed,
-    Options,
     Report,
     inspect_archive,
     open_archives,
     open_store,
-    reported_location,
     time_text,
 )
 from kvorum_cli.settings import Command, Seconds, settings

@@ -1,4 +1,4 @@
-"""The CLI's only access to the SDK's private modules, which `.importlinter` enforces.
+"""The CLI's access to the SDK's private modules. Only `archiver` imports them directly.
 
 The modules are split by their import time. This one serves ``--help``, ``keys`` serves the key
 commands, ``features`` the other commands, and ``archive`` those that use an archive.

@@ -13,7 +13,7 @@ from kvorum import Put
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import NotCovered, open_archives, open_store, time_text
 from kvorum._archive.store import Damaged, StoreFailed, StoreFull
-from kvorum._archive.upkeep import oldest_needed
+from kvorum_cli.archiver.upkeep import oldest_needed
 from kvorum_cli.main import run
 from tests.integration.support.archive import (
     SmallDisk,

@@ -18,7 +18,7 @@ from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.objects import Archive
 from kvorum._archive.s3_store import PART_BYTES, S3Store
 from kvorum._archive.store import StoreFailed
-from kvorum._archive.upkeep import check_store
+from kvorum_cli.archiver.upkeep import check_store
 from kvorum_cli.main import run
 from tests.integration.support.released_data import unpack_file
 from tests.kit.certificates import Authority

@@ -10,7 +10,7 @@ from kvorum._archive.lookup import NotCovered
 from kvorum._archive.objects import Archive
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
-from kvorum._archive.upkeep import DAY_US, is_base_due, oldest_needed
+from kvorum_cli.archiver.upkeep import DAY_US, is_base_due, oldest_needed
 from tests.integration.support.archive import Site, cluster, follower, following, now_us, site
 from tests.integration.support.released import RELEASES, installed
 from tests.kit.cluster import Cluster, run_program, running_cluster

@@ -11,11 +11,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvorum import ArchiveError, Client, Compacted, InvalidRequest, KeyNotFound
-from kvorum._archive.archiver import Archiver
 from kvorum._archive.objects import show_nothing
-from kvorum._archive.options import Options
 from kvorum._archive.store import DirectoryStore
 from kvorum._undo.sources import ReadProgress
+from kvorum_cli.archiver.archiver import Archiver
+from kvorum_cli.archiver.options import Options
 from kvorum_proto.runtime.threads import in_daemon_thread
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster, run_program, running_cluster
 from tests.kit.fork_server import KVORUM

@@ -9,14 +9,14 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from kvorum._archive.archiver import Archiver
 from kvorum._archive.clusters import locate
 from kvorum._archive.inspection import inspect_archive
 from kvorum._archive.lookup import open_archives
 from kvorum._archive.merge import Merge
 from kvorum._archive.objects import show_nothing
-from kvorum._archive.options import Options
 from kvorum._archive.store import DirectoryStore, StoreFull
+from kvorum_cli.archiver.archiver import Archiver
+from kvorum_cli.archiver.options import Options
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock, LeasesBlock
 from tests.kit.cluster import python_path, reusable_cluster
 

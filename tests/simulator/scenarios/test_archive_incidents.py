@@ -10,7 +10,7 @@ from kvorum._archive.lookup import NotCovered, open_archives
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import DirectoryStore
-from kvorum._archive.upkeep import oldest_needed
+from kvorum_cli.archiver.upkeep import oldest_needed
 from kvorum_proto.text.times import MICROSECOND
 from tests.archive_model.site import Site as SimulatedSite
 from tests.integration.support.archive import Site, contents

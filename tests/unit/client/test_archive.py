@@ -9,11 +9,8 @@ from contextlib import closing, suppress
 
 import pytest
 
-from kvorum._archive.actions import Action, next_action
-from kvorum._archive.change_feed import Cut
 from kvorum._archive.change_search import ChangeSearch
 from kvorum._archive.changes import SelectedChanges
-from kvorum._archive.clocks import was_clock_set
 from kvorum._archive.clusters import locate
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.lookup import Index, NotCovered, is_archive
@@ -21,10 +18,13 @@ from kvorum._archive.named_changes import changes_between
 from kvorum._archive.objects import Archive, ArchiveSegment, segment_name
 from kvorum._archive.s3_store import S3Store, reason_of
 from kvorum._archive.segment_file import SegmentReader, SegmentWriter
-from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import Damaged, DirectoryStore
-from kvorum._archive.tail import NewBase, Tail, append
-from kvorum._archive.upkeep import DAY_US, inherited_keep_us
+from kvorum_cli.archiver.actions import Action, next_action
+from kvorum_cli.archiver.change_feed import Cut
+from kvorum_cli.archiver.clocks import was_clock_set
+from kvorum_cli.archiver.segment_times import SegmentTimes
+from kvorum_cli.archiver.tail import NewBase, Tail, append
+from kvorum_cli.archiver.upkeep import DAY_US, inherited_keep_us
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage

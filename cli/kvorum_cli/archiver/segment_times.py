@@ -6,8 +6,8 @@ This reveals a clock that was wrong only between two cuts, and the times that th
 
 from collections.abc import Iterable
 
-from kvorum._archive.change_feed import Cut
-from kvorum._archive.clocks import elapsed_us, is_measured, tolerance_us
+from kvorum_cli.archiver.change_feed import Cut
+from kvorum_cli.archiver.clocks import elapsed_us, is_measured, tolerance_us
 from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 

@@ -21,27 +21,12 @@ from enum import Enum, auto
 from functools import partial
 from typing import BinaryIO, NoReturn
 
-from kvorum._archive.actions import Action, next_action
-from kvorum._archive.bases import BaseSaver
-from kvorum._archive.change_feed import ChangeFeed, Cut
-from kvorum._archive.clocks import interrupted_groups
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import archived_clusters, time_text
 from kvorum._archive.merge import scratch_errors
 from kvorum._archive.objects import Archive, Show, show_nothing
-from kvorum._archive.options import Options
-from kvorum._archive.reporter import Reporter
-from kvorum._archive.retention import Retention
 from kvorum._archive.segment_file import SegmentWriter
-from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import Damaged, Store, StoreFull
-from kvorum._archive.tail import NewBase, Tail, append
-from kvorum._archive.upkeep import (
-    UPKEEP_SECONDS,
-    check_store,
-    is_base_due,
-    replay_problem,
-)
 from kvorum._cluster.backup import BackupMethods
 from kvorum._errors import (
     Compacted,
@@ -49,6 +34,21 @@ from kvorum._errors import (
     PermissionDenied,
     Unauthenticated,
     WrongCluster,
+)
+from kvorum_cli.archiver.actions import Action, next_action
+from kvorum_cli.archiver.bases import BaseSaver
+from kvorum_cli.archiver.change_feed import ChangeFeed, Cut
+from kvorum_cli.archiver.clocks import interrupted_groups
+from kvorum_cli.archiver.options import Options
+from kvorum_cli.archiver.reporter import Reporter
+from kvorum_cli.archiver.retention import Retention
+from kvorum_cli.archiver.segment_times import SegmentTimes
+from kvorum_cli.archiver.tail import NewBase, Tail, append
+from kvorum_cli.archiver.upkeep import (
+    UPKEEP_SECONDS,
+    check_store,
+    is_base_due,
+    replay_problem,
 )
 from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage

@@ -14,7 +14,7 @@ process has written `last`. Otherwise it is the process's first cut since `last`
 
 from collections.abc import Sequence
 
-from kvorum._archive.change_feed import Cut
+from kvorum_cli.archiver.change_feed import Cut
 from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
 
 TOLERANCE_US = 250_000

@@ -3,8 +3,8 @@
 import os
 import time
 
-from kvorum._archive.change_feed import ChangeFeed
 from kvorum._archive.lookup import URL
+from kvorum_cli.archiver.change_feed import ChangeFeed
 from kvorum_proto.command_pb2 import RecordArchive
 from kvorum_proto.files.user_files import expand_home
 

@@ -1,10 +1,10 @@
 """Choose the retention period of an archive, and delete its expired objects."""
 
 from kvorum._archive.objects import Archive
-from kvorum._archive.options import Options
-from kvorum._archive.reporter import Reporter
 from kvorum._archive.store import Damaged, StoreFailed
-from kvorum._archive.upkeep import DAY_US, DEFAULT_KEEP_US, inherited_keep_us, oldest_needed
+from kvorum_cli.archiver.options import Options
+from kvorum_cli.archiver.reporter import Reporter
+from kvorum_cli.archiver.upkeep import DAY_US, DEFAULT_KEEP_US, inherited_keep_us, oldest_needed
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.runtime.threads import in_daemon_thread
 

@@ -2,7 +2,7 @@
 
 from enum import Enum, auto
 
-from kvorum._archive.tail import NewBase, Tail
+from kvorum_cli.archiver.tail import NewBase, Tail
 
 
 class Action(Enum):

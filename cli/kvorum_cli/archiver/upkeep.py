@@ -6,12 +6,12 @@ import secrets
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from kvorum._archive.clocks import steady_time_us
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import Index
 from kvorum._archive.merge import replayed_items
 from kvorum._archive.objects import Archive
 from kvorum._archive.store import Damaged, Store, StoreFailed
+from kvorum_cli.archiver.clocks import steady_time_us
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
 from kvorum_proto.wire.backup_file import ItemsBlock
 

@@ -8,15 +8,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
-from kvorum._archive.change_feed import ChangeFeed
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.merge import scratch_errors
 from kvorum._archive.objects import Archive, Show
-from kvorum._archive.options import Options
 from kvorum._archive.store import StoreFailed
-from kvorum._archive.tail import NewBase
-from kvorum._archive.upkeep import UPKEEP_SECONDS
 from kvorum._cluster.backup import BackupMethods, saving_backup
+from kvorum_cli.archiver.change_feed import ChangeFeed
+from kvorum_cli.archiver.options import Options
+from kvorum_cli.archiver.tail import NewBase
+from kvorum_cli.archiver.upkeep import UPKEEP_SECONDS
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup
 from kvorum_proto.runtime.threads import in_daemon_thread
 from kvorum_proto.text.amounts import human_size

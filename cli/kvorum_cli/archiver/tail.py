@@ -8,17 +8,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from kvorum._archive.change_feed import Cut, digest_of
-from kvorum._archive.clocks import (
+from kvorum._archive.objects import IDLE_US, Archive, ArchiveSegment, revision_max, segment_name
+from kvorum._archive.segment_file import SegmentWriter
+from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
+from kvorum_cli.archiver.change_feed import Cut, digest_of
+from kvorum_cli.archiver.clocks import (
     elapsed_us,
     next_steady_time_us,
     was_clock_set,
     was_clock_set_back,
 )
-from kvorum._archive.objects import IDLE_US, Archive, ArchiveSegment, revision_max, segment_name
-from kvorum._archive.segment_file import SegmentWriter
-from kvorum._archive.segment_times import SegmentTimes
-from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
+from kvorum_cli.archiver.segment_times import SegmentTimes
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.wire.backup_file import checksum_of
 

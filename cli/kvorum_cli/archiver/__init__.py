@@ -1,0 +1,1 @@
+"""Write a continuous backup. The SDK's `_archive` has the format, the stores and the readers."""
