@@ -35,7 +35,7 @@ class KvorumError(Exception):
     """
 
     _code: wire.ErrorCode = wire.UNSPECIFIED
-    """The error code that the node returned, for gateways that forward it."""
+    """The error code that the node returned, for the APIs that forward it."""
     _rule = ""
     """The name of the limit or rule that the request violated (see `kvorum_proto.wire.rules`)."""
     _fence: tuple[bytes, int] | None = None

@@ -208,7 +208,7 @@ class CommandCall(Call):
         super().__init__(route, decoder, promise, deadline, timeout)
         self.batch = batch
         self.deadline_max = 0.0
-        """How far a node's gateway may postpone `deadline` while the write waits for admission."""
+        """How far a node's backend may postpone `deadline` while the write waits for admission."""
         self.encoded = b""
         self.session: ClientSession | None = None
         self.sequence = 0

@@ -625,7 +625,7 @@ class Dispatcher:
         if route.target is link:
             route.probe_sent_at = 0.0
         if isinstance(call, CommandCall) and call.is_withdrawn and error.code == wire.BUSY:
-            # This confirms the withdrawal. A node's gateway counts the call as in flight until now.
+            # This confirms the withdrawal. A node's backend counts the call as in flight until now.
             self.pending.fail(call, from_wire(error))
             return False
         if _may_release_sequence(call, error):

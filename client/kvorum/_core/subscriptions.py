@@ -42,7 +42,7 @@ class Reader:
 
     def __init__(self) -> None:
         self.event_of: Callable[[WatchEvent], Event] = event_of
-        """`_io.namespaced_caller` and the server's gateway replace this conversion."""
+        """`_io.namespaced_caller` and the server's backend replace this conversion."""
         self.feeds: tuple[Feed, ...] = ()
         self.events: deque[tuple[Feed, Event, int]] = deque()
         """The received events with their sizes in bytes, until they move to `taken`."""

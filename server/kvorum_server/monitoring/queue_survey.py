@@ -15,7 +15,7 @@ from itertools import islice
 from kvorum import KvorumError, QueueInfo
 from kvorum_proto.wire.queue_keys import STEM
 from kvorum_server.api.backend.backend import Backend, NodeParts
-from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.backend.backends import Backends
 from kvorum_server.api.backend.sdk import Inspection, Keys, RecipeKey, prefix_end
 from kvorum_server.auth.subjects import subject_of
 from kvorum_server.auth.tokens import RESCUE
@@ -44,9 +44,9 @@ class Survey:
 
 
 class QueueSurveyor:
-    def __init__(self, node: NodeParts, gateway: Gateway, guard: CallGuard) -> None:
+    def __init__(self, node: NodeParts, backends: Backends, guard: CallGuard) -> None:
         self._node = node
-        self._gateway = gateway
+        self._backends = backends
         self._guard = guard
         self._users = {name.strip() for name in node.config.queue_metrics_users.split(",")}
         self._reads: dict[bytes, asyncio.Task[QueueInfo | None]] = {}
@@ -57,7 +57,7 @@ class QueueSurveyor:
         survey = Survey()
         # The probe port has no TLS, so it must not reveal names that the main port protects.
         is_exposed = bool(self._node.config.tls_certificate) and not caller.is_encrypted
-        backend = self._gateway.backend(caller)
+        backend = self._backends.backend(caller)
         if backend.identity is not None and backend.identity.name in self._users:
             backend = backend.as_user(RESCUE)
         reads: list[asyncio.Task[QueueInfo | None]] = []

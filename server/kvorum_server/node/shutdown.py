@@ -5,7 +5,7 @@ import signal
 from collections.abc import Callable, Coroutine
 from typing import TypeVar
 
-from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.backend.backends import Backends
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import Server
 
@@ -15,7 +15,7 @@ POLL_SECONDS = 0.01
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
-async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
+async def hand_over(core: NodeCore, server: Server, backends: Backends) -> None:
     """Wait for the running calls to finish, and transfer this node's leaderships.
 
     This takes at most three quarters of the grace period. The rest is for closing the node.
@@ -25,7 +25,7 @@ async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
     loop = asyncio.get_running_loop()
     grace = config.shutdown_grace_ms / 1000
     server.begin_shutdown()
-    gateway.begin_shutdown()
+    backends.begin_shutdown()
     # A stopping core rejects requests, and there may be no other node that could serve them.
     await _wait_until(lambda: server.is_drained, grace / 4)
     core.stop()

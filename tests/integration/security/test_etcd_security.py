@@ -577,7 +577,7 @@ async def test_token_of_authenticate_expires_only_if_unused(tmp_path):
             return not isinstance(access.identify("", idle), Identity)
 
         await eventually(has_expired, "the unused token has expired")
-        node.gateway.streams.check_credentials()
+        node.backends.streams.check_credentials()
         await kv.put("k", "v")
         assert (await streams[0].read()).events
         read = stub.Range(pb.RangeRequest(key=b"k"), metadata=used)

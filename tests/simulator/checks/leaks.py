@@ -44,7 +44,7 @@ KEPT = frozenset(
 )
 """The classes and attributes that the check skips, with everything below them."""
 
-GATEWAY_STREAMS = frozenset(
+BACKEND_STREAMS = frozenset(
     (
         "ClientStreams._by_user",
         "ClientStreams._greeted",
@@ -52,7 +52,7 @@ GATEWAY_STREAMS = frozenset(
         "RequestStreams._subscribers",
     )
 )
-"""The gateway's embedded clients stay connected. ``GrpcServer`` reports their resources."""
+"""The backend's embedded clients stay connected. ``GrpcServer`` reports their resources."""
 
 
 def check_no_leaks(cluster: Cluster) -> None:
@@ -93,7 +93,7 @@ def _in_use(node: Node) -> set[str]:
                 pending.append(value)
             elif value or name == "Versions.recent":  # grows with each write unless it is None
                 found.add(name)
-    return found if node.grpc is None else found - GATEWAY_STREAMS
+    return found if node.grpc is None else found - BACKEND_STREAMS
 
 
 @cache

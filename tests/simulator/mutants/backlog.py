@@ -33,5 +33,5 @@ def ignore_deadlines(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_cancelled_grpc_writes(patch: pytest.MonkeyPatch) -> None:
-    """The gateway does not withdraw a write when its call is cancelled."""
+    """The backend does not withdraw a write when its call is cancelled."""
     patch.setattr(Caller, "withdraw", lambda self, call: None)

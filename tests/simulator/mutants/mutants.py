@@ -16,11 +16,11 @@ import pytest
 
 from tests.simulator import profiles
 from tests.simulator.mutants import (
+    backend,
     backlog,
     cuts,
     fitness,
     follower_reads,
-    gateway,
     leases,
     membership,
     paxos,
@@ -320,33 +320,33 @@ MUTANTS = (
         profiles.slow_decisions,
         scenario="accounts",
     ),
-    # The gRPC gateway
+    # The gRPC backend
     Mutant(
-        gateway.retry_grpc_write_without_session,
+        backend.retry_grpc_write_without_session,
         "Raft thesis, 6.3",
         profiles.quick_successions,
         scenario="grpc",
     ),
     Mutant(
-        gateway.report_unknown_outcome_as_unavailable,
+        backend.report_unknown_outcome_as_unavailable,
         "design: the gRPC server",
         profiles.slow_commit_points,
         scenario="grpc",
     ),
     Mutant(
-        gateway.serve_grpc_get_as_stale,
+        backend.serve_grpc_get_as_stale,
         "etcd#741",
         profiles.isolated_leaders,
         scenario="grpc",
     ),
     Mutant(
-        gateway.repeat_events_after_reattach,
+        backend.repeat_events_after_reattach,
         "design: the gRPC server",
         profiles.working_cluster,
         scenario="grpc",
     ),
     Mutant(
-        gateway.keep_share_of_failed_call,
+        backend.keep_share_of_failed_call,
         "design: the gRPC server",
         profiles.working_cluster,
         scenario="grpc",

@@ -39,7 +39,7 @@ WRITES = 12
 """The writes of one process that may be abandoned."""
 
 WITHDRAWAL_SECONDS = 0.75
-"""The time in which a withdrawal must reach the leader. It may pass a follower's gateway, which
+"""The time in which a withdrawal must reach the leader. It may pass a follower's backend, which
 checks deadlines four times a second, and both nodes are busy applying entries.
 """
 FORWARD_SECONDS = 0.3

@@ -1,4 +1,4 @@
-"""A scenario of gRPC clients that call any node through its HTTP/2 server and gateway.
+"""A scenario of gRPC clients that call any node through its HTTP/2 server and backend.
 
 Client processes send bursts of unary calls with deadlines, cancellations and request ids. Some
 watch while they write, and read slowly. At the end, each partition's history must be linearizable,
@@ -229,7 +229,7 @@ def as_seen_by_callers(applied: list[Applied], history: list[Call]) -> list[Appl
             txns.get(one.after.revision, one.executed) if mutates(one.outcome) else one.executed
         )
         # Recompute the result. A txn's reads may be truncated in the applied result, but the
-        # gateway fetches the rest before it responds to the caller.
+        # backend fetches the rest before it responds to the caller.
         after, outcome = one.before.apply(executed)
         require(
             after == one.after,

@@ -1,6 +1,6 @@
-"""The product's ``Http2Server``, ``Gateway`` and ``EtcdApi`` in one node, on a virtual loop.
+"""The product's ``Http2Server``, ``Backends`` and ``EtcdApi`` in one node, on a virtual loop.
 
-The loop pauses and dies with the node. The gateway reaches other nodes through the node's own
+The loop pauses and dies with the node. The backend reaches other nodes through the node's own
 network endpoint, so partitions affect forwarded calls too. The listener and TLS are not simulated.
 """
 
@@ -8,7 +8,7 @@ import asyncio
 import random
 from collections.abc import Callable
 
-from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.backend.backends import Backends
 from kvorum_server.api.etcd.api import EtcdApi
 from kvorum_server.api.native.logins import Logins
 from kvorum_server.api.native.reclaim_service import ReclaimService
@@ -77,11 +77,11 @@ class GrpcServer:
         core = self._core
         guard = CallGuard(core.manager.access, lambda **_: None)
         self._tasks = Tasks(self.process.loop.report_error)
-        self._gateway = Gateway(core, guard=guard, dial=self._dial, randomness=self._generator)
-        store = StoreService(self._gateway, self._tasks)
+        self._backends = Backends(core, guard=guard, dial=self._dial, randomness=self._generator)
+        store = StoreService(self._backends, self._tasks)
         etcd = EtcdApi(
             core,
-            self._gateway,
+            self._backends,
             guard=guard,
             logins=Logins(core.manager.access, lambda **_: None),
             tasks=self._tasks,
@@ -103,7 +103,7 @@ class GrpcServer:
     async def _serve(self, process: Process) -> None:
         await self._stopping.wait()
         self._http2.begin_shutdown()
-        self._gateway.begin_shutdown()
+        self._backends.begin_shutdown()
 
     def begin_shutdown(self) -> None:
         """Send GOAWAY and end the watches, as after SIGTERM."""
@@ -117,14 +117,14 @@ class GrpcServer:
 
     def resources_in_use(self) -> dict[str, int]:
         """Return the current usage of each resource, such as reply bytes, omitting zeros."""
-        limits, replies = self._gateway._shared.limits, self._http2.replies
+        limits, replies = self._backends._shared.limits, self._http2.replies
         counts = {
             "request bytes": self._http2.requests.used_bytes,
             "reply bytes": replies.unsent_bytes,
             "backlogged connections": replies.backlogged_connections,
             "calls": limits._calls.requests,
             "local reads": sum(
-                len(one.reads.pending) for one in self._gateway._clients._clients.values()
+                len(one.reads.pending) for one in self._backends._clients._clients.values()
             ),
             "watches": limits.watches._shares.requests,
             "users with watches": len(limits.watches._by_user),
@@ -144,7 +144,7 @@ class GrpcServer:
         return self.process.connect(address, method)
 
     def receive(self, source: int, frame: ClientBytes) -> bool:
-        """Handle a frame. Return False if it belongs to neither the server nor the gateway."""
+        """Handle a frame. Return False if it belongs to neither the server nor the backend."""
         if not isinstance(frame, StreamFrame):
             return False
         stream_key = (source, frame.stream)

@@ -322,7 +322,7 @@ class Node:
             if self.grpc is None:
                 step()
             else:
-                self.grpc.process.loop.run_inside(step)  # a turn calls the gateway's watches
+                self.grpc.process.loop.run_inside(step)  # a turn calls the backend's watches
         except Killed as killed:
             self.world.trace.note(self.name, f"{killed} in the middle of a step")
             self._end(power_loss=killed.power_loss)

@@ -134,7 +134,7 @@ async def test_clients_of_cli_and_node_record_no_spans(
     address: str, exporter: InMemorySpanExporter, tmp_path
 ) -> None:
     async with local_node(tmp_path / "own") as node:
-        internal = node.gateway.backend(ANONYMOUS_CALLER).client()
+        internal = node.backends.backend(ANONYMOUS_CALLER).client()
         assert internal.caller.environment.log is SILENT
         others = open_client(Settings(), address), AsyncClient(address, tracing=False)
         for client in (internal, *others):

@@ -43,7 +43,7 @@ class DialNode(Protocol):
     def __call__(self, address: str, method: str, *, token: str) -> Awaitable[Dialled]: ...
 
 
-class Gateway:
+class Backends:
     """Creates the ``Backend`` of each caller, and owns the state that they share."""
 
     def __init__(

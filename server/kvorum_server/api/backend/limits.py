@@ -1,4 +1,4 @@
-"""The limits on the gateway's calls, scans and watches, each shared fairly between connections."""
+"""The limits on the backend's calls, scans and watches, each shared fairly between connections."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The connection from a node's gateway to the same node, which needs no socket."""
+"""The connection from a node's backend to the same node, which needs no socket."""
 
 import asyncio
 from collections import deque

@@ -62,7 +62,7 @@ class NodeClient(AsyncClient):
         open_reads: Callable[[Caller, Callable[[], Identity | None]], LocalReads],
     ) -> None:
         async def dial_as_user(address: str, method: str) -> Dialled:
-            # The gateway has authenticated the caller, so a rejected token means that the two nodes
+            # The backend has authenticated the caller, so a rejected token means that the two nodes
             # briefly have different signing keys. The client therefore always retries.
             return LoggedIn(await dial(address, method), lambda: True)
 

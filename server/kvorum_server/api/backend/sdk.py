@@ -1,6 +1,6 @@
 """The private parts of the client library on which the server depends.
 
-The gateway runs the library on behalf of its callers, and needs more than the public interface. No
+The backend runs the library on behalf of its callers, and needs more than the public interface. No
 other module of the server may import a private module of ``kvorum``; ``.importlinter`` checks this.
 Import public names directly from ``kvorum``.
 """

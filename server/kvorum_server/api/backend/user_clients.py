@@ -1,4 +1,4 @@
-"""One client for each user of the gateway, so that the normal permission checks apply."""
+"""One client for each user of the backend, so that the normal permission checks apply."""
 
 import asyncio
 import contextlib

@@ -20,7 +20,7 @@ from kvorum import (
     Conflict,
     KvorumError,
 )
-from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.backend.backends import Backends
 from kvorum_server.api.backend.statuses import error_status
 from kvorum_server.api.dashboard import key_browser
 from kvorum_server.api.dashboard.history_browser import (
@@ -70,14 +70,14 @@ class Dashboard:
 
     def __init__(
         self,
-        gateway: Gateway,
+        backends: Backends,
         config: Config,
         *,
         guard: CallGuard,
         logins: Logins,
         hosts: Callable[[], Iterable[str]],
     ) -> None:
-        self._gateway = gateway
+        self._backends = backends
         self._is_editable = config.dashboard_editing == "on"
         self._value_bytes_max = config.value_bytes_max
         self._guard = guard
@@ -189,7 +189,7 @@ class Dashboard:
 
     @contextlib.asynccontextmanager
     async def _shared_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        backend = self._gateway.backend(caller)
+        backend = self._backends.backend(caller)
         async with backend.admitted(size_bytes=0):
             with backend.embedded() as client:
                 yield client
@@ -198,9 +198,9 @@ class Dashboard:
     async def _history_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
         # A history may have to be read in full, so only one is read at a time.
         async with (
-            self._gateway.backend(caller).admitted(size_bytes=0),
+            self._backends.backend(caller).admitted(size_bytes=0),
             self._history_lock,
-            self._gateway.watching_client(caller) as client,
+            self._backends.watching_client(caller) as client,
         ):
             yield client
 
@@ -249,7 +249,7 @@ class Dashboard:
             permissions = self._permissions(request)
             may_write = all(permissions.may_write(written.key) for written in change.keys)
             return {**await describe_change(client, change, delimiter), "may_write": may_write}
-        self._gateway.backend(caller_of(request)).check_credentials(request.path)
+        self._backends.backend(caller_of(request)).check_credentials(request.path)
         return await undo_change(client, change)
 
     async def _write(self, request: web.Request, client: AsyncClient) -> Json:
@@ -264,7 +264,7 @@ class Dashboard:
             return await key_browser.write_key(client, key, None, _integer(request, "revision", 1))
         revision = _integer(request, "revision", 0)
         if earlier := _integer(request, "expiring_version", 0, default="0"):
-            self._gateway.backend(caller_of(request)).check_credentials(request.path)
+            self._backends.backend(caller_of(request)).check_credentials(request.path)
             return await key_browser.restore_expiring(client, key, earlier, revision)
         try:
             value = await BodyReader(request, self._value_bytes_max).read_all()
@@ -274,7 +274,7 @@ class Dashboard:
                 f"the value is larger than {self._value_bytes_max} bytes; shorten it, or raise the "
                 "server option value_bytes_max",
             )
-        self._gateway.backend(caller_of(request)).check_credentials(request.path)
+        self._backends.backend(caller_of(request)).check_credentials(request.path)
         keep_ttl = "permanent" not in request.query
         return await key_browser.write_key(client, key, value, revision, keep_ttl=keep_ttl)
 

@@ -11,7 +11,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import NOT_LEADER, Error
 from kvorum_server.api.backend.backend import Backend, NodeParts
-from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.backend.backends import Backends
 from kvorum_server.api.backend.open_streams import Interrupted
 from kvorum_server.api.backend.statuses import INVALID_TOKEN, NO_LEADER, STOPPED, Failure
 from kvorum_server.api.etcd.auth import AuthService
@@ -75,7 +75,7 @@ class EtcdApi:
     def __init__(
         self,
         node: NodeParts,
-        gateway: Gateway,
+        backends: Backends,
         *,
         guard: CallGuard,
         logins: Logins,
@@ -84,13 +84,13 @@ class EtcdApi:
         reclaims: ReclaimService,
     ) -> None:
         self._node = node
-        self._gateway = gateway
-        self.backend = gateway.backend
+        self._backends = backends
+        self.backend = backends.backend
         self._tasks = tasks
         self._keyspace: Keyspace | None = None
         self._leader: LeaderMonitor | None = None
         kv = KvService(node.config, reclaims)
-        lease = LeaseService(node.config, gateway.randomness)
+        lease = LeaseService(node.config, backends.randomness)
         queues = WaitQueues(node, kv, lease)
         services: dict[str, Mapping[str, EtcdMethod]] = {
             "KV": kv.methods,
@@ -148,7 +148,7 @@ class EtcdApi:
         assert self._leader is not None
         self._leader.update(now)
         if self._leader.is_cut_off:
-            self._gateway.streams.end_requiring_leader(self._streams)
+            self._backends.streams.end_requiring_leader(self._streams)
 
     def _context(self, name: str, exchange: Exchange, backend: Backend) -> Context:
         """Raise EtcdError if the call requires a leader and this node has none."""
@@ -180,7 +180,7 @@ class EtcdApi:
             with backend.embedded():
                 if method.is_endless:
                     serve = partial(method.serve, context)
-                    streams = self._gateway.streams
+                    streams = self._backends.streams
                     await streams.run_endless(name, backend.remote, backend.identity, serve)
                 else:
                     await method.serve(context)
@@ -201,7 +201,7 @@ class EtcdApi:
             context = self._context(name, call, backend)
             if method.is_endless:
                 end = partial(_interrupt, name, backend, call)
-                streams = self._gateway.streams
+                streams = self._backends.streams
                 with streams.hold(name, backend.remote, backend.identity, end, is_endless=True):
                     await method.serve(context)
             else:

@@ -95,7 +95,7 @@ class WatchStreams:
         self._open: dict[int, WatchStream] = {}
         self._subscribers: dict[int, Callable[[Watched], None]] = {}
         self.revalidate_subscribers: Callable[[], None] = lambda: None
-        """Rechecks the credentials of the clients inside this process, such as the gateway."""
+        """Rechecks the credentials of the clients inside this process, such as the backend."""
 
     def open(self, caller: RemoteCaller) -> WatchStream:
         stream = WatchStream(self, self._streams, caller)

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from aiohttp import web
 
 from kvorum import ClientClosed, KvorumError, PermissionDenied, Unauthenticated, Unavailable
-from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.backend.backends import Backends
 from kvorum_server.api.backend.open_streams import Interrupted
 from kvorum_server.api.backend.sdk import from_wire
 from kvorum_server.api.http.api_calls import ApiCalls
@@ -46,19 +46,19 @@ class RestApi:
 
     def __init__(
         self,
-        gateway: Gateway,
+        backends: Backends,
         *,
         calls: ApiCalls,
         guard: CallGuard,
         logins: Logins,
         hosts: Callable[[], Iterable[str]],
     ) -> None:
-        self._gateway = gateway
+        self._backends = backends
         self._calls = calls
         self._guard = guard
         self._logins = logins
         self._hosts = hosts
-        ranges = Ranges(gateway.streams)
+        ranges = Ranges(backends.streams)
         read = Operation(get_key, ("revision", "max_staleness"))
         watch_parameters = ("key", "prefix", "from_revision", "present", "last_event_id")
         self.operations: Mapping[str, Mapping[str, Operation]] = {
@@ -96,7 +96,7 @@ class RestApi:
             caller = await self._authorize(path, request)
             operation = self._operation(path, request.method)
             parameters = Parameters(request.rel_url.raw_query_string, operation.parameters)
-            backend = self._gateway.backend(caller)
+            backend = self._backends.backend(caller)
             is_waiting = path == WATCH_PATH
             with (
                 self._calls.admit(request, backend, is_waiting=is_waiting),

@@ -5,7 +5,7 @@ from functools import partial
 from kvorum import ClientClosed, KvorumError
 from kvorum_proto.command_pb2 import Error, ErrorCode
 from kvorum_server.api.backend.backend import Backend
-from kvorum_server.api.backend.backends import Gateway
+from kvorum_server.api.backend.backends import Backends
 from kvorum_server.api.backend.statuses import grpc_failure_of
 from kvorum_server.api.store.methods import (
     LEASE_METHODS,
@@ -29,8 +29,8 @@ SERVICE = "/kvorum.v1.Store/"
 class StoreService:
     """``grpc_methods`` maps each gRPC path to its method."""
 
-    def __init__(self, gateway: Gateway, tasks: Tasks) -> None:
-        self._gateway = gateway
+    def __init__(self, backends: Backends, tasks: Tasks) -> None:
+        self._backends = backends
         self._tasks = tasks
         streams = Streams()
         # The most frequent calls run in a `Stepper` (see `transport/http2/stepper.py`), which costs
@@ -50,7 +50,7 @@ class StoreService:
         }
 
     def _bind(self, serve: Serve, is_stepped: bool, caller: RemoteCaller) -> OpenCall:
-        run = partial(_run, serve, self._gateway.backend(caller))
+        run = partial(_run, serve, self._backends.backend(caller))
 
         def open_call(call: Call) -> CallHandler:
             return TaskCall(call, caller, run, self._tasks, is_stepped)
@@ -72,7 +72,7 @@ class StoreService:
                 context.interrupt(status_of(error), error.message, [code])
 
         is_endless = method == "Watch"
-        with self._gateway.streams.hold(
+        with self._backends.streams.hold(
             f"Store/{method}", context.caller, backend.identity, interrupt, is_endless=is_endless
         ):
             await serve(backend, message, context)

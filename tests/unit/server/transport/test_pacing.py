@@ -172,7 +172,7 @@ ETCD_PUT = etcd.PutRequest(key=b"k", value=VALUE)
 async def test_grpc_burst_starts_and_ends_few_calls_per_iteration(tmp_path: Path, path, message):
     async with local_node(tmp_path) as node, connected(node.config.listen) as client:
         await client.round_trip()
-        calls = node.gateway._shared.limits._calls
+        calls = node.backends._shared.limits._calls
         with growth_per_iteration(lambda: calls.requests) as growth:
             responses = [client.call(path, message.SerializeToString()) for _ in range(BURST)]
             await client.wait_for_all()
@@ -192,7 +192,7 @@ async def test_http_burst_starts_and_ends_few_calls_per_iteration(tmp_path: Path
         local_node(tmp_path) as node,
         aiohttp.ClientSession(f"http://{node.config.listen}") as session,
     ):
-        calls = node.gateway._shared.limits._calls
+        calls = node.backends._shared.limits._calls
         with growth_per_iteration(lambda: calls.requests) as growth:
             statuses = await asyncio.gather(*(send() for _ in range(BURST)))
     assert all(status < 300 for status in statuses)

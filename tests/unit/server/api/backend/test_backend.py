@@ -70,7 +70,7 @@ async def test_get_at_the_leader_needs_no_connection_and_returns_values_of_any_s
             assert (await store.get(b"%d" % size)).item.value == bytes(size)
             assert (await store.get(b"%d" % size, max_staleness_ms=0)).item.value == bytes(size)
         assert not (await store.get(b"missing")).HasField("item")
-        assert store.node.gateway._clients.get(None, None).caller.dispatcher.table is None
+        assert store.node.backends._clients.get(None, None).caller.dispatcher.table is None
 
 
 async def test_rejected_local_get_reports_the_error_of_the_client_library(tmp_path: Path) -> None:
@@ -84,7 +84,7 @@ async def test_rejected_local_get_reports_the_error_of_the_client_library(tmp_pa
             call = store.get(b"k", revision=revision)
             assert await call.code() is grpc.StatusCode.OUT_OF_RANGE
             assert (await call.trailing_metadata())["kvorum-error"] == code
-        assert store.node.gateway._shared.limits._calls.requests == 0
+        assert store.node.backends._shared.limits._calls.requests == 0
 
 
 async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
@@ -92,7 +92,7 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
     async with serving(tmp_path) as store:
         await store.put(b"k", b"v")
         sessions, post = store.node.core.sessions, store.node.core.post
-        reads, dropped = store.node.gateway._clients.get(None, None).reads, []
+        reads, dropped = store.node.backends._clients.get(None, None).reads, []
 
         def drop_local_queries(event: Any) -> None:
             is_local = isinstance(event, Queried) and event.connection == reads._stream
@@ -127,7 +127,7 @@ async def test_write_with_uncertain_local_outcome_is_retried_and_applied_once(
         monkeypatch.setattr(RequestStream, "answer", replace_first_result)
         assert (await store.call(increment, wire.IncrementResult)).value == 2
         assert len(replaced) == 1
-        client = store.node.gateway._clients.get(None, None)
+        client = store.node.backends._clients.get(None, None)
         assert (await client.get("n")).value == b"2"
         assert [one.waiting for _, one in client.caller.dispatcher.open_sessions()] == [0]
 
@@ -139,7 +139,7 @@ async def test_rejected_local_write_reports_its_error_and_frees_its_sequence_num
         await store.put(b"k", b"text")
         call = store.call(api.IncrementRequest(key=b"k"), wire.IncrementResult)
         assert (await call.trailing_metadata())["kvorum-error"] == "NOT_AN_INTEGER"
-        dispatcher = store.node.gateway._clients.get(None, None).caller.dispatcher
+        dispatcher = store.node.backends._clients.get(None, None).caller.dispatcher
         assert [session.waiting for _, session in dispatcher.open_sessions()] == [0]
 
 
@@ -152,14 +152,14 @@ async def test_concurrent_puts_share_log_entries_and_one_session(tmp_path: Path)
         assert sorted(revisions) == list(range(first + 1, first + 201))
         assert replica.applied[0] - before < 200
         assert (
-            len(store.node.gateway._clients.get(None, None).caller.dispatcher.open_sessions()) == 1
+            len(store.node.backends._clients.get(None, None).caller.dispatcher.open_sessions()) == 1
         )
 
 
 async def test_read_only_txn_is_a_query(tmp_path: Path) -> None:
     async with serving(tmp_path) as store:
         await store.put(b"k", b"v")
-        backend: Backend = store.node.gateway.backend(ANONYMOUS_CALLER)
+        backend: Backend = store.node.backends.backend(ANONYMOUS_CALLER)
         batch, replica = wire.CommandBatch(), store.node.core.manager.replicas[1]
         batch.submissions.add().txn.success.add().range.key = b"k"
         assert is_read_only(batch.submissions[0].txn)
@@ -177,7 +177,7 @@ async def test_local_write_above_the_frame_limit_is_rejected_like_a_forwarded_on
         await store.put(b"k", b"v")
         call = store.call(api.PutRequest(key=b"k", value=bytes(8 << 20)), wire.PutResult)
         assert (await call.trailing_metadata())["kvorum-error"] == "LIMIT_EXCEEDED"
-        dispatcher = store.node.gateway._clients.get(None, None).caller.dispatcher
+        dispatcher = store.node.backends._clients.get(None, None).caller.dispatcher
         assert [session.waiting for _, session in dispatcher.open_sessions()] == [0]
 
 

@@ -10,7 +10,7 @@ from tests.kit.local_node import local_node
 
 async def test_shutdown_interrupts_and_rejects_only_endless_calls(tmp_path):
     async with local_node(tmp_path) as node:
-        streams: OpenStreams = node.gateway.streams
+        streams: OpenStreams = node.backends.streams
         caller, watch_errors, scan_errors = RemoteCaller("127.0.0.1:1"), [], []
 
         def hold_watch():

@@ -101,7 +101,7 @@ async def test_local_write_at_its_deadline_is_withdrawn_with_an_unknown_outcome(
     tmp_path, monkeypatch
 ):
     async with local_node(tmp_path) as node, AsyncClient(node.config.listen) as kv:
-        backend = node.gateway.backend(ANONYMOUS_CALLER)
+        backend = node.backends.backend(ANONYMOUS_CALLER)
 
         def put(value, timeout):
             batch = command_pb2.CommandBatch(submissions=[{"put": {"key": b"key", "value": value}}])

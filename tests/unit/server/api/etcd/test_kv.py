@@ -462,12 +462,12 @@ async def test_previous_values_wait_for_a_long_sweep(tmp_path, monkeypatch, sees
     async with serving(tmp_path, **SMALL_PAGES) as served:
         names = await fill(served, 30)
         if not sees_sweep:
-            monkeypatch.setattr(served.node.gateway, "extend_deadlines", lambda now: None)
+            monkeypatch.setattr(served.node.backends, "extend_deadlines", lambda now: None)
         request = pb.DeleteRangeRequest(**ALL, prev_kv=True)
         deleting, resume = await stall_sweep(monkeypatch, lambda: served.etcd.DeleteRange(request))
         await asyncio.sleep(local_reads.WAIT_SECONDS_MAX + SHORT_SECONDS)
         if sees_sweep:  # another replica would not hold the history
-            assert served.node.gateway.backend(ANONYMOUS_CALLER).client().reads.pending
+            assert served.node.backends.backend(ANONYMOUS_CALLER).client().reads.pending
         resume()
         assert [one.key for one in (await deleting).prev_kvs] == names
 
@@ -477,7 +477,7 @@ async def test_scans_of_cancelled_calls_stop(tmp_path):
         await served.kv.put_many({f"k{number}": "" for number in range(2000)})
         reads = served.node.core.manager.replicas[1].reads
         request = pb.RangeRequest(key=b"k", range_end=b"l", count_only=True)
-        local = served.node.gateway.backend(ANONYMOUS_CALLER).client().reads
+        local = served.node.backends.backend(ANONYMOUS_CALLER).client().reads
         call = served.etcd.Range(request)
         while not reads._open:
             await asyncio.sleep(0)

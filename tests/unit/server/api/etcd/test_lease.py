@@ -69,7 +69,7 @@ async def test_combined_renewals_return_each_stream_its_own_ttl(tmp_path):
     async with serving(tmp_path, lease_keep_alives_max=4) as served:
         for lease in range(1, 11):
             await served.etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600 + lease, ID=lease))
-        backend = served.node.gateway.backend(ANONYMOUS_CALLER)
+        backend = served.node.backends.backend(ANONYMOUS_CALLER)
         context, combined = (
             Context(SimpleNamespace(), backend, served.node.etcd.keyspace()),
             renewals.Renewals(4),
@@ -85,7 +85,7 @@ async def test_renewals_wait_for_previous_command_up_to_limit(
     monkeypatch.setattr(renewals, "COLLECT_SECONDS_MAX", wait_seconds)
     async with serving(tmp_path) as served:
         await served.etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600, ID=7))
-        backend = served.node.gateway.backend(ANONYMOUS_CALLER)
+        backend = served.node.backends.backend(ANONYMOUS_CALLER)
         context = Context(SimpleNamespace(), backend, served.node.etcd.keyspace())
         combined, disk, calls = renewals.Renewals(4), threading.Event(), []
         sync = os.fdatasync
@@ -107,5 +107,5 @@ async def test_keep_alive_ends_when_the_node_stops(tmp_path):
         call = served.etcd.LeaseKeepAlive()
         await call.write(pb.LeaseKeepAliveRequest(ID=7))
         await call.read()
-        served.node.gateway.begin_shutdown()
+        served.node.backends.begin_shutdown()
         assert await failure(call.read()) == ("UNAVAILABLE", statuses.STOPPED.message)

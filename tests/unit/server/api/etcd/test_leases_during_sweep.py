@@ -29,7 +29,7 @@ async def test_ended_leases_do_not_delay_the_renewals_of_other_streams(tmp_path)
     async with serving(tmp_path, range_keys_max=2) as served:
         for lease in (1, 2):
             await served.etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600, ID=lease))
-        backend = served.node.gateway.backend(ANONYMOUS_CALLER)
+        backend = served.node.backends.backend(ANONYMOUS_CALLER)
         context = Context(SimpleNamespace(), backend, served.node.etcd.keyspace(), False)
         replica, renewals = backend._manager.replicas[1], Renewals(10)
         async with stalled_sweep(served), asyncio.timeout(10):

@@ -26,7 +26,7 @@ async def test_client_that_stops_reading_gets_a_bounded_part_and_an_error(tmp_pa
         await client.wait_until(lambda: snapshot.header_blocks)
 
         async def has_ended():
-            return not served.node.gateway.streams
+            return not served.node.backends.streams
 
         await eventually(has_ended, "the node has ended the call")
         client.set_window(WINDOW_MAX)

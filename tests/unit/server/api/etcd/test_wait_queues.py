@@ -75,7 +75,7 @@ async def test_cancelled_waiter_leaves_and_its_successor_keeps_waiting(tmp_path)
         assert (await failure(lock(served, 255, timeout=0.1)))[0] == "DEADLINE_EXCEEDED"
         await expect_queue(served, b"q/1", b"q/3")
         assert not third.done()
-        served.node.gateway.begin_shutdown()
+        served.node.backends.begin_shutdown()
         await expect_failure(third, statuses.STOPPED)
         await expect_queue(served, b"q/1")
 
@@ -85,7 +85,7 @@ async def test_cancelled_call_does_not_delete_the_key_of_its_retry(tmp_path):
         return (await queue_of(served))[1].version == 2
 
     async def has_one_call():
-        return len(served.node.gateway.streams) == 1
+        return len(served.node.backends.streams) == 1
 
     async with with_leases(tmp_path) as served:
         await lock(served, 1)

@@ -110,7 +110,7 @@ def bytes_in(item, name):
 async def test_openapi_file_is_served_and_describes_every_route(rest):
     assert json.loads((await rest("GET", "/v1/openapi.json"))[1]) == OPENAPI
     node = rest.node
-    served = api.RestApi(node.gateway, calls=node._api_calls, guard=None, logins=None, hosts=None)
+    served = api.RestApi(node.backends, calls=node._api_calls, guard=None, logins=None, hosts=None)
     routed = {
         (path.replace("*", "{key}"), method.lower()): set(operation.parameters)
         for path, operations in served.operations.items()
@@ -413,7 +413,7 @@ async def test_watch_limit_disconnect_and_shutdown(tmp_path):
 
         await eventually(has_ended, "the watch has ended")
         second = await rest.watch("key=k")
-        rest.node.gateway.begin_shutdown()
+        rest.node.backends.begin_shutdown()
         kind, data, _ = (await changes(second, 1))[0]
         assert (kind, data["code"], await second.content.read()) == ("error", "STOPPING", b"")
 

@@ -61,8 +61,8 @@ class Caller:
         return (await call.trailing_metadata())["kvorum-error"], await call.details()
 
     async def wait_for_pending(self, count: int) -> None:
-        """Wait until the gateway's client has `count` unanswered requests."""
-        pending = self.node.gateway._clients.get(None, None).caller.dispatcher.pending
+        """Wait until the backend's client has `count` unanswered requests."""
+        pending = self.node.backends._clients.get(None, None).caller.dispatcher.pending
 
         async def has_count() -> bool:
             return len(pending.calls) == count
@@ -158,7 +158,7 @@ async def test_missing_cluster_and_shutdown_are_reported(tmp_path: Path) -> None
     async with open_caller(tmp_path) as caller:
         assert (await caller.error(api.GetRequest(key=b"k")))[0] == "UNAVAILABLE"
         assert (await caller.error(api.ScanRequest()))[0] == "UNAVAILABLE"
-        await caller.node.gateway.close()
+        await caller.node.backends.close()
         for request in (api.PutRequest(key=b"k"), api.WatchRequest(), api.LeaseInfoRequest()):
             assert await caller.error(request) == (
                 "STOPPING",
@@ -230,7 +230,7 @@ async def new_client(tmp_path):
         yield lambda user: NodeClient(UNREACHABLE, dial, user, random.Random(1), open_reads)
 
 
-async def test_gateway_client_ignores_environment_variables(
+async def test_embedded_client_ignores_environment_variables(
     new_client,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -144,7 +144,7 @@ async def test_watches_cancelled_during_writes_are_released(tmp_path: Path) -> N
             watch.cancel()
             await start_call(setup.channel, api.PutRequest(key=b"k"))
         await setup.wait_for_attached(0)
-        assert not setup.node.gateway.streams
+        assert not setup.node.backends.streams
 
 
 async def test_present_items_precede_the_first_resume_position(tmp_path: Path) -> None:
@@ -193,7 +193,7 @@ async def test_shutdown_ends_watches_and_finishes_a_running_scan(tmp_path: Path)
         watch = await start_watch(setup.channel, ALL)
         scan = start_call(setup.channel, api.ScanRequest())
         count = len((await scan.read()).items)
-        stopping = asyncio.create_task(hand_over(node.core, node._server, node.gateway))
+        stopping = asyncio.create_task(hand_over(node.core, node._server, node.backends))
         assert await final_status(watch) == ("UNAVAILABLE", "STOPPING")
         assert (await final_status(start_call(setup.channel, api.GetRequest())))[0] == "UNAVAILABLE"
         assert not stopping.done()

@@ -1,4 +1,4 @@
-"""Mutants of the gRPC gateway. See ``consensus.py`` for the conventions."""
+"""Mutants of the gRPC backend. See ``consensus.py`` for the conventions."""
 
 import sys
 
@@ -18,7 +18,7 @@ from kvorum_server.transport.status import Status
 
 
 def retry_grpc_write_without_session(patch: pytest.MonkeyPatch) -> None:
-    """The gateway retries a gRPC write without a session, so it can be applied twice."""
+    """The backend retries a gRPC write without a session, so it can be applied twice."""
     original = Caller.submit
 
     def submit(self: Caller, call: Request) -> None:
@@ -36,7 +36,7 @@ def report_unknown_outcome_as_unavailable(patch: pytest.MonkeyPatch) -> None:
 
 
 def serve_grpc_get_as_stale(patch: pytest.MonkeyPatch) -> None:
-    """The gateway serves a linearizable get from any replica."""
+    """The backend serves a linearizable get from any replica."""
     patch.setattr(methods, "get_query", lambda request, _: get_query(request, True))
 
 
