@@ -257,7 +257,7 @@ def pause(name: str, holding: list[Fence] | None) -> None:
         await source.pause(holding=holding)
         with suppress(KvorumError):  # the pause has succeeded, and needs no read permission
             if await source.counts() == QueueCounts(0, 0, 0, 0, 0, paused=True):
-                write_note(f"{as_typed(name)} has no jobs and no waiting workers; {CHECK_NAME}")
+                write_note(f"{as_typed(name)} has no jobs; {CHECK_NAME}")
 
     call(run, name)
     _report_pause(name, is_paused=True)

@@ -221,7 +221,7 @@ def test_cli_pause_and_resume_of_a_misspelled_queue_print_a_note(kvorum):
         assert main.run(["--endpoints", kvorum.endpoints, "queue", *arguments]) == 0
         return kvorum.capture.readouterr().err.decode()
 
-    assert "mial has no jobs and no waiting workers" in note("pause", "mial")
+    assert "mial has no jobs" in note("pause", "mial")
     assert note("resume", "mial") == ""
     assert "mial was not paused" in note("resume", "mial")
 
