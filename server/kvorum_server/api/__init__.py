@@ -1,1 +1,1 @@
-"""The node's APIs, one package each. ``backend`` and ``http`` contain what they share."""
+"""The node's APIs, one package each. ``backend`` and ``http`` contain their shared code."""

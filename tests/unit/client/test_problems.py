@@ -129,7 +129,7 @@ def test_fault_tolerance_counts_the_responding_voters_of_the_weakest_group() -> 
     assert failures_of(*(with_catalog(one, replicas=replicas) for one in nodes)) == 0
 
 
-def test_fault_tolerance_text_says_that_writes_would_stop() -> None:
+def test_fault_tolerance_text_states_that_writes_would_stop() -> None:
     nodes = (node(1), node(2), node(3))
     assert [fault_tolerance_of(ClusterStatus(nodes[:alive], ())).text for alive in (3, 2)] == [
         "the cluster tolerates 1 more node failure",

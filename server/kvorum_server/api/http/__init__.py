@@ -1,1 +1,1 @@
-"""What the APIs over HTTP/1.1 share: request bodies, callers, origin checks and limits."""
+"""Request bodies, callers, origin checks and limits, which the APIs over HTTP/1.1 share."""
