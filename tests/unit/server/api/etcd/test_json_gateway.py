@@ -195,7 +195,7 @@ async def test_watches_leave_capacity_for_probes_and_other_calls(tmp_path, monke
         for response in responses:
             response.close()
         await until_running(served, 0)
-        assert len(served.node.gateway.streams) == 0
+        assert len(served.node.backends.streams) == 0
 
 
 async def test_slow_watcher_over_http2_is_paused_and_misses_nothing(tmp_path):
@@ -267,7 +267,7 @@ async def test_shutdown_ends_watches_and_finishes_other_calls(tmp_path):
         assert (await next_line(watch))["result"]["created"]
         put = asyncio.create_task(post(http, "kv/put", data=body()))
         await until_running(served, 2)
-        stopping = asyncio.create_task(hand_over(node.core, node._server, node.gateway))
+        stopping = asyncio.create_task(hand_over(node.core, node._server, node.backends))
         error = (await next_line(watch))["error"]
         assert (error["grpc_code"], error["message"]) == (14, statuses.STOPPED.message)
         assert (await post(http, "kv/put", PUT))[0] == 503
