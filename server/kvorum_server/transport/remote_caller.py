@@ -24,6 +24,8 @@ class RemoteCaller:
     """The address of the node that relays the call, or "". For a relayed call, ``address`` is the
     client's address as that node reports it, and serves only the audit log.
     """
+    is_in_process: bool = False
+    """Whether the caller is a client that is embedded in this node."""
 
     @property
     def host(self) -> str:

@@ -62,7 +62,7 @@ class Backends:
         self._clients = UserClients(self._create_client, node.config.client_calls_max)
         has_tls = bool(node.config.tls_certificate)
         names = Names(node=node.config.name if has_tls else "")
-        self._own_caller = RemoteCaller(self._address, has_tls, names)
+        self._own_caller = RemoteCaller(self._address, has_tls, names, is_in_process=True)
         """The sender of the in-process requests that this node makes to itself."""
         self._shared = Shared(node, guard, self._clients)
         self.streams = OpenStreams(guard)

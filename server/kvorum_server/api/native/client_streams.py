@@ -153,6 +153,8 @@ class ClientStreams:
         """Count a stream whose hello has arrived against the node's and the user's limits, or raise
         TooManyStreams.
         """
+        if self._callers[number].is_in_process:
+            return  # it needs no file, and the backend limits the calls that it carries
         limit = self.streams_max
         permissions = self.access.known_permissions(identity)
         user = None if identity is None else identity.number

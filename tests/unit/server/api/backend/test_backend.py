@@ -26,7 +26,6 @@ from kvorum_server.config.options import Config
 from kvorum_server.events import Queried
 from kvorum_server.node.node import Node
 from tests.kit.access import ANONYMOUS_CALLER
-from tests.kit.cluster import eventually
 from tests.kit.local_node import local_node
 
 HELLO = ClientFrame(hello=ClientHello(wire_version=1)).SerializeToString()
@@ -181,21 +180,26 @@ async def test_local_write_above_the_frame_limit_is_rejected_like_a_forwarded_on
         assert [session.waiting for _, session in dispatcher.open_sessions()] == [0]
 
 
-async def test_local_stream_counts_as_a_client_until_it_is_closed(tmp_path: Path) -> None:
-    async with local_node(tmp_path, client_connections_max=1) as node:
-        first, second = (LocalStream(node.core.sessions.open(ANONYMOUS_CALLER)) for _ in range(2))
-        await first.write(HELLO)
-        assert ServerFrame.FromString(await first.read()).hello.name == "n1"
-        await second.write(HELLO)
-        with pytest.raises(StreamBroken, match="limit of 1"):
-            await second.read()
-        await first.close()
-        await second.close()
+async def test_write_at_the_leader_needs_no_slot_for_a_client(tmp_path: Path) -> None:
+    async with (
+        serving(tmp_path, client_connections_max=1) as store,
+        AsyncClient(store.node.config.listen) as kv,
+    ):
+        first = await kv.put("k", "native")
+        assert await store.put(b"k", b"store") == first.revision + 1
+        assert store.node.core.sessions.clients == 1
 
-        async def has_no_clients() -> bool:
-            return node.core.sessions.clients == 0
 
-        await eventually(has_no_clients, "both streams are unregistered")
+async def test_closed_local_stream_is_unregistered(tmp_path: Path) -> None:
+    async with local_node(tmp_path) as node:
+        stream = LocalStream(node.core.sessions.open(ANONYMOUS_CALLER))
+        await stream.write(HELLO)
+        assert ServerFrame.FromString(await stream.read()).hello.name == "n1"
+        assert node.core.sessions.clients == 1
+        await stream.close()
+        assert node.core.sessions.clients == 0
+        with pytest.raises(StreamBroken, match="closed"):
+            await stream.read()
 
 
 def test_request_with_explicit_default_values_is_accepted() -> None:
