@@ -20,9 +20,10 @@ accepting entries. A probe is an append request that searches for where the two 
 For example, a follower ignores new entries while its in-memory log exceeds the size limit.
 """
 
-BACKLOG_DIVISOR: Final = 16
+BACKLOG_DIVISOR: Final = 8
 """The committed entries that a full follower lacks may take one in this many bytes of its disk
-reserve. Their rows need several times as much space, and the deletes that follow need the rest.
+reserve, because flushing their rows needs several times as much space. By default, this share
+equals ``checkpoint_bytes``.
 """
 
 
@@ -124,9 +125,10 @@ class ReplicaHealth:
         """Return whether the unsent committed entries fit in a follower's disk reserve."""
         core = self._core
         sent = progress.next_index - 1
-        if sent < core.log.start_index:
-            return False
-        backlog_bytes = core.log.bytes_after(sent) - core.log.bytes_after(core.commit)
+        start = core.log.start_index
+        backlog_bytes = core.log.bytes_after(max(sent, start)) - core.log.bytes_after(core.commit)
+        if sent < start:
+            backlog_bytes += core.retained_bytes
         return backlog_bytes <= core.config.disk_reserve_bytes // BACKLOG_DIVISOR
 
     def _keeps_up(self, progress: Progress) -> bool:

@@ -107,6 +107,7 @@ class DiskSpace:
             free_bytes=free_bytes,
             resume_bytes=resume,
             quota_rejection=self._check_quota(now),
+            retained_bytes=tick.retained_bytes,
             retains_too_much=tick.retained_bytes > retention_bytes,
             engine_is_behind=tick.engine_is_behind,
             directory=directory,

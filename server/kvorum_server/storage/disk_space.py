@@ -27,8 +27,9 @@ class SpaceStatus(NamedTuple):
     resume_bytes: int = 0
     quota_rejection: str | None = None
     """The error message for writes that add data, or None while the quota permits them."""
+    retained_bytes: int = 0
+    """The size of the log segments that are kept for lagging followers."""
     retains_too_much: bool = False
-    """Whether the log segments that are kept for lagging followers use too much space."""
     engine_is_behind: bool = False
     """Whether the engine has too many rows that await a flush or a compaction."""
     directory: str = "state/"

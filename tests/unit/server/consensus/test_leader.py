@@ -330,7 +330,7 @@ def test_follower_ignoring_appends_does_not_count_as_having_space() -> None:
 
 def leader_with_backlog(backlog_bytes: int) -> ConsensusCore:
     """Return a leader that has committed `backlog_bytes` without replica 3, whose disk is full."""
-    config = replace(CONFIG, disk_reserve_bytes=16_000, log_inflight_bytes_max=10_000)
+    config = replace(CONFIG, disk_reserve_bytes=8_000, log_inflight_bytes_max=10_000)
     raft, _ = elected_leader(config=config)
     for follower in (2, 3):
         raft.step(follower, AppendResponse(1, True, 1))

@@ -131,6 +131,34 @@ def test_segments_beyond_the_limit_are_deleted_and_a_snapshot_is_sent(limit):
     assert snapshots_to_catch_up(cluster, leader, behind) == 1
 
 
+def with_two_full_followers(reserve_bytes):
+    """Let one follower's disk fill up, and the other's after the leader has compacted its log."""
+    cluster = trio(dataclasses.replace(CONFIG, disk_reserve_bytes=reserve_bytes))
+    leader, current, behind = cluster.machines
+    behind.free_bytes = 1
+    cluster.tick(50)
+    write(cluster, leader)
+    assert leader.replica.log_start > behind.replica.applied[0]
+    cluster.tick()
+    current.free_bytes = 1
+    cluster.tick(100)
+    return cluster, leader, current, behind
+
+
+def test_full_follower_gets_the_retained_entries_that_fit_its_reserve():
+    _, leader, _, behind = with_two_full_followers(1024 * KIB)
+    assert behind.replica.applied == leader.replica.applied
+
+
+def test_full_follower_gets_many_retained_entries_only_if_the_quorum_needs_it():
+    cluster, leader, current, behind = with_two_full_followers(32 * KIB)
+    assert behind.value(b"key 0") is None
+    cluster.cut_off = {current.identity}
+    cluster.tick(300)
+    assert leader.is_leader()
+    assert behind.value(b"key 39") == bytes(300)
+
+
 def test_corrupt_retained_segment_causes_a_snapshot():
     cluster, leader, behind = with_lagging_follower()
     leader.disk.open(retained_name(max(leader.wal.retained.sizes))).write(1000, b"corrupt")
