@@ -109,7 +109,7 @@ async def test_curl_watches_over_tls_with_both_http_versions(tmp_path):
             )
 
         async def has_no_calls():
-            return not node.gateway.streams
+            return not node.backends.streams
 
         url = f"https://{node.config.listen}/v3"
         for version in ("1.1", "2"):
