@@ -103,9 +103,9 @@ def test_bulk_changes_amid_other_writes_are_folded_and_undone_alone():
         assert [row["bytes"] for row in rows if "count" not in row] == [300] * BULK_KEYS_MIN
         deleted, bad, _ = bulks = [row for row in rows if "count" in row]
         assert [row["count"] for row in bulks] == [606, BULK_KEYS_MIN, 601]
-        assert await undo(bad) == {"reverted": 5, "conflicts": 5, "leased": 0}
-        for _ in range(2):
-            assert await undo(deleted) == {"reverted": 606, "conflicts": 0, "leased": 0}
+        assert await undo(bad) == {"reverted": 0, "undone": 5, "conflicts": 5, "leased": 0}
+        assert await undo(deleted) == {"reverted": 606, "undone": 0, "conflicts": 0, "leased": 0}
+        assert await undo(deleted) == {"reverted": 0, "undone": 606, "conflicts": 0, "leased": 0}
         await asyncio.sleep(1)
         before = [(item.key, item.value) async for item in kv.scan(prefix="")]
         assert len(before) == 607
@@ -198,7 +198,7 @@ def test_preview_of_a_series_lists_every_key_that_its_undo_writes():
         for key in keys:
             await kv.delete(key)
         change = await largest_change(kv, "delete")
-        listed = (await describe_change(change, b"/"))["keys_base64"]
+        listed = (await describe_change(kv, change, b"/"))["keys_base64"]
         await undo_change(kv, change)
         assert list(map(b64decode, listed)) == keys
         assert [item.key async for item in kv.scan(prefix="")] == keys
@@ -216,7 +216,7 @@ def test_undo_of_bulk_delete_restores_keys_that_were_refreshed_meanwhile():
         for key in keys[1:]:
             await kv.delete(key)
         result = await undo_change(kv, await largest_change(kv, "delete"))
-        assert result == {"reverted": 20, "conflicts": 0, "leased": 0}
+        assert result == {"reverted": 20, "undone": 0, "conflicts": 0, "leased": 0}
         item = await kv.get(keys[-1])
         assert item.value == b"refreshed"
         assert (await kv.lease_info(item.lease)).remaining == pytest.approx(900, abs=2)
@@ -229,7 +229,7 @@ def test_undo_of_bulk_put_keeps_new_keys_with_a_ttl():
         await kv.put_many({f"app/{number}": "" for number in range(20)})
         await kv.put("app/session", "", ttl=600)
         result = await undo_change(kv, await largest_change(kv, "put"))
-        assert result == {"reverted": 20, "conflicts": 0, "leased": 1}
+        assert result == {"reverted": 20, "undone": 0, "conflicts": 0, "leased": 1}
         assert await kv.get("app/session")
 
     run_client(program)
@@ -239,7 +239,7 @@ def test_preview_of_bulk_change_counts_the_keys_of_every_folder():
     async def program(kv):
         keys = [f"app/config/{number}" for number in range(30)] + ["app/name", "app/token/a/1"]
         await kv.put_many(dict.fromkeys(keys, ""))
-        folders = (await describe_change(await largest_change(kv, "put"), b"/"))["folders"]
+        folders = (await describe_change(kv, await largest_change(kv, "put"), b"/"))["folders"]
         counts = {b64decode(folder["prefix_base64"]): folder["count"] for folder in folders}
         assert counts == {b"app/config/": 30, b"app/": 1, b"app/token/": 1}
 
