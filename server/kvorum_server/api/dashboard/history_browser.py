@@ -182,6 +182,7 @@ async def _progress(client: AsyncClient, change: ChangedKeys) -> Progress:
     # The current items would not reveal that a deleted key was recreated and deleted again.
     revisions = {written.key: written.after or written.before + 1 for written in change.keys}
     rewritten = set()
+    await change.timeline.now()  # waits until every partition has applied a committed undo
     for group in {written.group for written in change.keys}:
         start = min(written.before for written in change.keys if written.group == group)
         async for event in change.timeline.changes(group, after=start, keys_only=True):
