@@ -72,6 +72,8 @@ async def test_change_of_partitions_keeps_the_writes_of_a_running_client(tmp_pat
             await kv.put("key", "after a restart")
         assert await kv.count(prefix="key/") == len(acknowledged)
         assert REMEDY in old("put", "key", "value", code=4)
+        for group in range(3):  # the catalog may elect its leader after the two partitions
+            await cluster.caught_up(group)
         assert "frozen" in old("status")
         assert "frozen" in old("doctor", code=10)
         assert json.loads(cli("-o", "json", "backup", "inspect", file))["final"]
