@@ -192,7 +192,7 @@ def blocking(cluster):
 
 
 def test_blocking_loops_run_concurrently_and_keep_each_group_in_order(blocking):
-    queue, stop, together = blocking.queue("threads"), threading.Event(), threading.Barrier(3)
+    queue, stop, together = blocking.queue("loops"), threading.Event(), threading.Barrier(3)
     seen = {group: [] for group in (b"a", b"b", b"c")}
 
     def process(job):
