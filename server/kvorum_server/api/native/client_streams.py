@@ -93,7 +93,7 @@ class ClientStreams:
         self._frame_end = b""
         self._last_number = 0
         self._greeted: dict[int, int | None] = {}
-        """The user number, or None without auth, of each stream whose hello has arrived."""
+        """The user number, or None without auth, of each stream that `greet` has counted."""
         self._by_user: Counter[int | None] = Counter()
         self._callers: dict[int, RemoteCaller] = {}
         self._disconnected: deque[int] = deque()
@@ -102,7 +102,7 @@ class ClientStreams:
         self._next_expiry = NEVER
 
     def __len__(self) -> int:
-        """Return the number of streams whose hello has arrived."""
+        """Return the number of streams from other processes whose hello has arrived."""
         return len(self._greeted)
 
     def open(self, caller: RemoteCaller) -> int:
