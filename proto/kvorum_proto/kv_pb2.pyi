@@ -63,7 +63,7 @@ class ClientFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ..., withdrawals: _Optional[_Iterable[_Union[Withdrawal, _Mapping]]] = ...) -> None: ...
 
 class ServerHello(_message.Message):
-    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level", "request_bytes_max", "clock")
+    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level", "request_bytes_max", "clock", "token", "token_seconds")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +75,8 @@ class ServerHello(_message.Message):
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     CLOCK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_SECONDS_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster_id: bytes
     member: int
@@ -86,7 +88,9 @@ class ServerHello(_message.Message):
     level: int
     request_bytes_max: int
     clock: float
-    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ..., request_bytes_max: _Optional[int] = ..., clock: _Optional[float] = ...) -> None: ...
+    token: str
+    token_seconds: int
+    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ..., request_bytes_max: _Optional[int] = ..., clock: _Optional[float] = ..., token: _Optional[str] = ..., token_seconds: _Optional[int] = ...) -> None: ...
 
 class Replies(_message.Message):
     __slots__ = ("group", "ids", "results", "term", "log_time", "revision", "commit", "waiting")

@@ -157,7 +157,7 @@ class MemberMethods(KeyValue):
         """Remove a member, or cancel the addition of a node that has not joined yet.
 
         Removal is permanent: the node's data directory can never rejoin this cluster. When the
-        member has left, the cluster invalidates all tokens, as `rotate_token_key` does.
+        member has left, the cluster invalidates all tokens, and connected clients get new ones.
 
         Args:
             name: The name of the node.

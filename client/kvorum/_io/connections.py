@@ -74,10 +74,14 @@ class Connections:
                 raise unusable
             self.check_loop()
             self._process = current_process()
-            connect = self._environment.connect
-            lookups = self._start_lookups()
             pump = Pump(
-                self._dispatcher, connect, "KV/Session", ServerFrame, lookups, self.background_calls
+                self._dispatcher,
+                self._environment.connect,
+                "KV/Session",
+                ServerFrame,
+                self._start_lookups(),
+                self.background_calls,
+                login=self._environment.login,
             )
             self._pump = pump
         return pump
@@ -93,9 +97,9 @@ class Connections:
                 raise unusable
             self.check_loop()
             self._process = current_process()
-            connect = self._environment.connect
+            connect, login = self._environment.connect, self._environment.login
             lookups = self._start_lookups()
-            pump = Pump(self.watches, connect, "KV/Watch", WatchedFrame, lookups)
+            pump = Pump(self.watches, connect, "KV/Watch", WatchedFrame, lookups, login=login)
             self._watch_pump = pump
         return pump
 

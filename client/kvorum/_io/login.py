@@ -78,7 +78,7 @@ class Login:
         self._token = token
         self._ends_at = float("inf") if token else 0.0
         """When the token expires, in `boot_time`. It is 0 if a login is needed, and infinite for a
-        token that the application supplied, which is never replaced.
+        token that the application supplied, which is never renewed.
         """
         self._expects_token = password is not None
         """Whether a login is expected to return a token. False if the client has no password, or if
@@ -125,6 +125,13 @@ class Login:
                 if boot_time() >= self._ends_at:  # no concurrent login has succeeded
                     raise
         return self._token
+
+    def replace_token(self, token: str, seconds: int) -> None:
+        """Use `token`, which a node has sent because the signing key has changed."""
+        self._token = token
+        if self.password is not None:
+            self._ends_at = boot_time() + seconds
+            self._schedule_renewal()
 
     async def close(self) -> None:
         """Stop renewing the token, and cancel the logins in flight."""

@@ -29,6 +29,7 @@ from kvorum._core.link import Link, LinkState
 from kvorum._errors import InvalidRequest, WrongLoop
 from kvorum._io.channel import UNAUTHENTICATED, Connect, DirectStream, FrameStream, Stream, explain
 from kvorum._io.countdown import StepCounter
+from kvorum._io.login import Login
 from kvorum._io.lookups import Lookups
 from kvorum._io.loop_runner import background_loop
 from kvorum_proto.kv_pb2 import (
@@ -170,6 +171,8 @@ class Pump(Generic[Frame]):
         frame: type[Frame],
         lookups: Lookups | None = None,
         background_calls: Collection[asyncio.Future[Any]] = (),
+        *,
+        login: Login | None = None,
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.step_counter = StepCounter()
@@ -184,6 +187,7 @@ class Pump(Generic[Frame]):
         self._frame: type[Frame] = frame
         self._lookups = lookups
         self._background_calls = background_calls
+        self._login = login
         self._outboxes: dict[Link, FrameQueue] = {}
         self._tasks: dict[asyncio.Task[None], Link] = {}
         self._flush_due = self._has_head_start = False
@@ -407,8 +411,11 @@ class Pump(Generic[Frame]):
         # In an application's loop, this flush also sends the request that follows a response. The
         # next request of a blocking client comes later, from another thread.
         may_skip = self._is_in_background and self._core.is_idle()
-        if not may_skip or link.unwanted or frame.HasField("hello"):
+        has_hello = frame.HasField("hello")
+        if not may_skip or link.unwanted or has_hello:
             self.flush_soon()
+        if has_hello and frame.hello.token and self._login is not None:
+            self._login.replace_token(frame.hello.token, frame.hello.token_seconds)
 
     async def _write(self, stream: FrameStream, outbox: FrameQueue) -> None:
         """Write the frames of `outbox` until the stream breaks, which the reading task reports."""

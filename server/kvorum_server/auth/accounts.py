@@ -67,6 +67,10 @@ class AccountTable:
     """The expiry times of renewed tokens, keyed by the signed part of the token. Unlike the other
     fields, this dictionary is changed in place.
     """
+    retired_keys: tuple[bytes, ...] = field(default=(), compare=False)
+    """The signing keys that the removal of a member has replaced. Their tokens open no connection,
+    but an open connection gets a new token for one. They are not stored.
+    """
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:
@@ -94,6 +98,7 @@ class AccountTable:
     def forget_tokens(self) -> None:
         """Invalidate all login tokens by deleting their signing key."""
         self.state = _changed(self.state, token_key=b"")
+        self.retired_keys = ()
 
     @property
     def enabled(self) -> bool:
@@ -144,6 +149,8 @@ class AccountTable:
             case "rotate_token_key":
                 self.forget_tokens()
             case "set_token_key":
+                if self.state.token_key:
+                    self.retired_keys += (self.state.token_key,)
                 self.state = _changed(self.state, token_key=submission.set_token_key.key)
             case arm:
                 raise AssertionError(f"{arm} is not an account command")

@@ -60,7 +60,8 @@ def make_token(
     assert accounts.state.token_key, "the token signing key is missing"
     kind = _RENEWABLE if is_renewable else _FIXED
     claims = _CLAIMS.pack(kind, identity.number, identity.password_version, end)
-    return urlsafe_b64encode(claims + _sign(accounts, claims)).rstrip(b"=").decode()
+    signature = _sign(accounts.state.token_key, claims)
+    return urlsafe_b64encode(claims + signature).rstrip(b"=").decode()
 
 
 def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
@@ -81,6 +82,14 @@ def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
 def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
     """Return the log time at which `token` expires. Raise InvalidToken if it is invalid."""
     return _verify(accounts, token, log_time)[2]
+
+
+def retired_token_end(accounts: AccountTable, token: str) -> int | None:
+    """Return the log time at which `token` expires if a retired key has signed it, or else None."""
+    for key in accounts.retired_keys:
+        if (claims := _signed_claims(key, token)) is not None:
+            return _end_of(accounts, claims)
+    return None
 
 
 def is_renewable(token: str) -> bool:
@@ -109,21 +118,31 @@ def _decode(token: str) -> bytes:
 
 def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int, int]:
     """Return the numeric user id, password version and expiry time of a valid login token."""
-    data = _decode(token)
-    claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
-    key = accounts.state.token_key
-    if not key or not hmac.compare_digest(signature, _sign(accounts, claims)):
+    claims = _signed_claims(accounts.state.token_key, token)
+    if claims is None:
         raise UnknownToken(
             "the token was not issued by this cluster, or its signing key was replaced; log in "
             "again"
         )
-    kind, number, password_version, end = _CLAIMS.unpack(claims)
-    end = max(end, accounts.token_ends.get(claims, 0))
+    kind, number, password_version, _ = _CLAIMS.unpack(claims)
+    end = _end_of(accounts, claims)
     if log_time >= end:
         error = UnknownToken if kind == _RENEWABLE else InvalidToken
         raise error(TOKEN_EXPIRED)
     return number, password_version, end
 
 
-def _sign(accounts: AccountTable, claims: bytes) -> bytes:
-    return hmac.digest(accounts.state.token_key, claims, "sha256")
+def _signed_claims(key: bytes, token: str) -> bytes | None:
+    """Return the claims of `token` if `key` has signed them, or else None."""
+    data = _decode(token)
+    claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
+    return claims if key and hmac.compare_digest(signature, _sign(key, claims)) else None
+
+
+def _end_of(accounts: AccountTable, claims: bytes) -> int:
+    end: int = _CLAIMS.unpack(claims)[3]
+    return max(end, accounts.token_ends.get(claims, 0))
+
+
+def _sign(key: bytes, claims: bytes) -> bytes:
+    return hmac.digest(key, claims, "sha256")

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.offline import ToolError
 from kvorum_server.offline import token as token_tool
 from tests.integration.support.secure_node import secure_channel
-from tests.kit.cluster import NodeProcess, eventually, loopback
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, eventually, loopback
 from tests.kit.etcd_stub import EtcdStub
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
@@ -65,7 +66,56 @@ async def test_token_from_the_files_of_a_removed_member_is_rejected(
             with contextlib.suppress(ToolError):  # the node may have deleted its replica
                 token = token_from_files()
             assert await is_rejected(), "the node has not received the new key"
-        await root.put("after", "a client with a password has logged in again")
+        await root.put("after", "a client with a password continues")
+
+
+@pytest.mark.parametrize("transport", ["frames", "grpc"])
+async def test_removal_of_a_member_needs_no_new_login(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], transport: str
+) -> None:
+    audit_log = tmp_path / "audit.log"
+
+    def logins() -> int:
+        records = map(json.loads, audit_log.read_text().splitlines())
+        return sum((one.get("user"), one["act"]) == ("team", "login") for one in records)
+
+    async with guarded_cluster(tmp_path, options=["--audit-log", str(audit_log)]) as cluster:
+        *others, lost = cluster.nodes
+        lost.kill()
+        assert token_tool.main(["--data", str(lost.data)]) == 0
+        token = capsys.readouterr().out.strip()
+        addresses = [node.address for node in others]
+        options = {"tls": cluster.ca, "timeout": WAIT_TIMEOUT_SECONDS, "transport": transport}
+
+        async def is_rejected_everywhere() -> bool:
+            for address in addresses:
+                async with AsyncClient(address, token=token, **options) as kv:
+                    with contextlib.suppress(Unauthenticated):
+                        await kv.get("ready")
+                        return False
+            return True
+
+        async def has_logged_in_again() -> bool:
+            await team.put("team/key", "2")
+            return logins() > before
+
+        async with (
+            cluster.certified("root") as root,
+            AsyncClient(addresses, user="team", password=PASSWORD, **options) as team,
+        ):
+            await team.put("team/key", "1")
+            await root.remove_member(lost.name)
+            before = logins()
+            await eventually(is_rejected_everywhere, "the signing key is replaced")
+            await cluster.log_time_passes(0.3)  # a node sends the new tokens at its next tick
+            await team.put("team/key", "1")
+            async with team.watch("team/key") as events:  # opens another connection
+                await team.put("team/key", "2")
+                assert (await anext(events)).value == b"2"
+            assert logins() == before
+
+            await root.rotate_token_key()
+            await eventually(has_logged_in_again, "the rotation has closed the connections")
 
 
 @pytest.mark.parametrize("way", ["library", "etcd"])

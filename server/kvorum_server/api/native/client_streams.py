@@ -225,6 +225,8 @@ class ClientStream(QueuedStream[Item]):
         "_is_congested",
         "_sent_version",
         "_streams",
+        "_token",
+        "_unsent_token",
         "auth_error",
         "bytes_max",
         "identity",
@@ -235,6 +237,9 @@ class ClientStream(QueuedStream[Item]):
         super().__init__()
         self.number = streams.open(caller)
         self._caller = caller
+        self._token = caller.token
+        self._unsent_token: tuple[str, int] | None = None
+        """The replacement of the client's token, with its lifetime in seconds."""
         self.identity: Identity | None = None
         """The user at the time of the hello. None if auth was disabled then, or if the client must
         reconnect and log in again.
@@ -269,8 +274,13 @@ class ClientStream(QueuedStream[Item]):
             self.close()
 
     def _check_token(self) -> None:
-        """End the stream if its token is invalid. Otherwise check again when the token expires."""
-        end = self._streams.access.token_end(self._caller.token)
+        """Replace an invalid token or end the stream. Check again when the token expires."""
+        access = self._streams.access
+        if self.identity is not None and (reissued := access.reissue(self.identity, self._token)):
+            self._token = reissued[0]
+            self._unsent_token = reissued
+            self.request_write()
+        end = access.token_end(self._token)
         if isinstance(end, Error):
             self._ask_to_reconnect(end.message)
         elif end is not None:
@@ -285,7 +295,7 @@ class ClientStream(QueuedStream[Item]):
     def greet(self, frame: ClientFrame | WatchFrame) -> None:
         """Accept the hello in `frame`, or raise BadFrame or TooManyStreams."""
         self._streams.check_hello(frame)
-        found = self._streams.access.identify(self._caller.names.user, self._caller.token)
+        found = self._streams.access.identify(self._caller.names.user, self._token)
         self._streams.greet(self.number, None if isinstance(found, Error) else found)
         self._sent_version = NO_VERSION
         if isinstance(found, Error):  # the accounts have changed since the stream was opened
@@ -296,17 +306,20 @@ class ClientStream(QueuedStream[Item]):
         self.request_write()
 
     def take_changed_hello(self) -> ServerHello | None:
-        """Return the node's hello if the client lacks the current partition table, or None."""
+        """Return the node's hello if the client lacks the current table or token, or None."""
         hello = self._streams.hello()
-        if self._sent_version == hello.table.version:
+        if self._sent_version == hello.table.version and self._unsent_token is None:
             return None
         self._sent_version = hello.table.version
+        unsent_token, self._unsent_token = self._unsent_token, None
         identity = self.identity
         if identity is None:
             return hello
         own = ServerHello()
         own.CopyFrom(hello)
         own.principal = identity.number
+        if unsent_token is not None:
+            own.token, own.token_seconds = unsent_token
         return own
 
     def check_backlog(self, bytes_max: int) -> None:

@@ -118,3 +118,4 @@ def test_old_password_change_after_a_restore_replaces_the_key(version: int, rest
             catalog.restart(bootstrap)
         pending.append(catalog.machine.needs_token_key)
     assert pending == [False, True, False]
+    assert not catalog.machine.accounts.retired_keys, "open connections must end too"
