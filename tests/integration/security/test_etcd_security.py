@@ -600,6 +600,18 @@ async def test_watch_with_an_invalid_token_is_created_as_canceled(tmp_path):
         assert (await failure(watch.read()))[0] == "UNAVAILABLE"
 
 
+async def test_watch_of_a_go_client_with_an_invalid_token_is_only_unavailable(tmp_path: Path):
+    async with tls_node(tmp_path) as (node, _, stub):
+        await stub.AuthEnable(pb.AuthEnableRequest())
+        ca = (tmp_path / "certificates" / "ca.pem").read_bytes()
+        options = [("grpc.primary_user_agent", "grpc-go/1.59.0")]
+        credentials = grpc.ssl_channel_credentials(ca)
+        async with grpc.aio.secure_channel(node.config.listen, credentials, options) as channel:
+            request = pb.WatchRequest(create_request={"key": b"a"})
+            watch = EtcdStub(channel).Watch([request], metadata=[("token", "forged")])
+            assert (await failure(watch.read()))[0] == "UNAVAILABLE"
+
+
 async def test_changing_the_own_password_invalidates_the_token(tmp_path: Path) -> None:
     async with tls_node(tmp_path) as (_, kv, stub):
         await kv.add_user("ann", password="old")

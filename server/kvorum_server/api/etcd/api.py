@@ -32,7 +32,7 @@ from kvorum_server.api.etcd.leader_monitor import LeaderMonitor
 from kvorum_server.api.etcd.lease import LeaseService
 from kvorum_server.api.etcd.lock import LockService
 from kvorum_server.api.etcd.maintenance import MaintenanceService
-from kvorum_server.api.etcd.rejected_watch import cancel_watches
+from kvorum_server.api.etcd.rejected_watch import reject_watches
 from kvorum_server.api.etcd.wait_queues import WaitQueues
 from kvorum_server.api.etcd.watch import WatchService
 from kvorum_server.api.native.logins import Logins
@@ -221,12 +221,14 @@ class EtcdApi:
 
         return open_call
 
-    def _open_rejected_watch(self, caller: RemoteCaller, call: Call) -> CallHandler:
-        return TaskCall(call, caller, self._reject_watch, self._tasks)
+    def _open_rejected_watch(
+        self, caller: RemoteCaller, call: Call, user_agent: bytes
+    ) -> CallHandler:
+        return TaskCall(call, caller, partial(self._reject_watch, user_agent), self._tasks)
 
-    async def _reject_watch(self, call: TaskCall) -> None:
+    async def _reject_watch(self, user_agent: bytes, call: TaskCall) -> None:
         try:
-            failure = await cancel_watches(call, self.keyspace())
+            failure = await reject_watches(call, self.keyspace(), user_agent)
         except EtcdError:
             failure = INVALID_TOKEN
         call.call.finish(failure.status, failure.message)

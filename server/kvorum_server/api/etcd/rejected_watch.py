@@ -18,12 +18,16 @@ stream indefinitely.
 """
 
 
-async def cancel_watches(exchange: Exchange, keyspace: Keyspace) -> Failure:
+async def reject_watches(exchange: Exchange, keyspace: Keyspace, user_agent: bytes) -> Failure:
     """Report each requested watch as created and canceled, because only that makes jetcd (etcd's
     Java client) log in again.
 
     Return the failure that ends the stream.
     """
+    if b"grpc-go/" in user_agent:
+        # The Go client logs in for each stream. It gives up a canceled watch or, in some versions,
+        # resumes it twice: after the response, and again when this stream ends.
+        return STREAM_NEEDS_LOGIN
     ending = INVALID_TOKEN
     response = etcd.WatchResponse(
         watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=REASON

@@ -45,8 +45,10 @@ class Method:
     kind: int = UNARY
     """How the request is delivered (see the constants in ``call.py``)."""
     explain: Callable[[Error, RemoteCaller], tuple[Status, str]] | None = None
-    open_invalid_token: Callable[[RemoteCaller, Call], CallHandler] | None = None
-    """Creates the handler that rejects a call with an invalid token, if a status is not enough."""
+    open_invalid_token: Callable[[RemoteCaller, Call, bytes], CallHandler] | None = None
+    """Creates the handler that rejects a call with an invalid token, if a status is not enough. The
+    last argument is the call's user agent.
+    """
     counts: CallCounts | None = None
     """The metrics of this method, or None if its calls are not counted."""
 
@@ -138,7 +140,7 @@ class Router:
         key = (path, credentials[:CREDENTIALS_BYTES_MAX], headers.get(b"hasleader") == b"true")
         authorization = self._authorizations.get(key)
         if authorization is None:
-            authorization = self._admit(call, key)
+            authorization = self._admit(call, key, headers.get(b"user-agent", b""))
         if authorization is None:
             return
         call.start_counting(authorization.counts)
@@ -162,7 +164,7 @@ class Router:
         call.handler = self._open_plain(call, fields)
         call.account()
 
-    def _admit(self, call: Call, key: CallKey) -> Authorization | None:
+    def _admit(self, call: Call, key: CallKey, user_agent: bytes) -> Authorization | None:
         """Return the authorization of `call`, or reject the call and return None."""
         raw_path, credentials, requires_leader = key
         path = raw_path.decode("latin-1")
@@ -190,7 +192,7 @@ class Router:
             call.start_counting(method.counts)
             is_invalid_token = error.code == UNAUTHENTICATED and bool(caller.token) and not reason
             if is_invalid_token and method.open_invalid_token is not None:
-                call.handler = method.open_invalid_token(caller, call)
+                call.handler = method.open_invalid_token(caller, call, user_agent)
                 call.pin(CALL_OVERHEAD_BYTES)
             return None
         connection.served(name)
