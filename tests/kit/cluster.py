@@ -284,11 +284,15 @@ class Cluster:
             await client.put("ready", "yes")
 
     def emptied(self) -> Self:
-        """Delete all keys and leases, and return the cluster."""
+        """Delete all keys, leases and jobs, and return the cluster."""
         with Client(self.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
             for lease in kv.leases():
                 with contextlib.suppress(LeaseNotFound):
                     kv.revoke_lease(lease.id)
+            for info in kv.queues():
+                queue = kv.queue(info.name)
+                queue.clear()
+                queue.resume()
             kv.delete_range(everything=True)
         return self
 
