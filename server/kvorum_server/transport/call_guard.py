@@ -13,6 +13,7 @@ from typing import Protocol, get_args
 
 from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error, Submission
 from kvorum_proto.text.shorten import shorten
+from kvorum_proto.wire.relay import RELAY
 from kvorum_server.auth.auditor import described
 from kvorum_server.auth.permission_checks import authorize_capability
 from kvorum_server.auth.permissions import Capability, Permissions
@@ -236,6 +237,8 @@ class CallGuard:
         `is_recheck` means that the call was admitted earlier. A recheck is audited only if it
         fails, and ignores the expiry of a renewable token.
         """
+        if is_recheck and method == RELAY:
+            return None  # the member that serves the call rechecks it, and may replace its token
         required = requirement_of(method)
         if isinstance(required, Unlisted):
             if not self._access.is_enforced:

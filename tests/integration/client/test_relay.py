@@ -355,3 +355,39 @@ async def test_consumer_in_a_namespace_waits_through_a_relay(guarded: GuardedClu
                 await queue.put("job")
             assert await kept == [b"job"] * len(queues)
             assert kv._caller.dispatcher.directory.is_relaying
+
+
+async def test_relay_survives_the_removal_of_a_member_but_not_a_requested_rotation(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = GuardedCluster(tmp_path, locations=named_locations(3))
+    try:
+        cluster.start()
+        await cluster.ready()
+        leader = await cluster.leader()
+        relay, lost = (node for node in cluster.nodes if node is not leader)
+        lost.kill()
+        with Balancer([relay]) as tunnel, hidden(FAULTS[0]):
+            async with connect(
+                tunnel.address, tls=cluster.ca, user="root", password=PASSWORD
+            ) as kv:
+                await kv.put("key", "1")
+                login = kv._caller.environment.login
+                first = login._token
+
+                async def has_new_token() -> bool:
+                    await kv.put("key", "2")
+                    return login._token != first
+
+                async def was_disconnected() -> bool:
+                    await kv.put("key", "3")
+                    lost_link = f"lost the connection to {leader.address}"
+                    return any(lost_link in one and "signing key" in one for one in caplog.messages)
+
+                await kv.remove_member(lost.name)
+                await eventually(has_new_token, "the signing key is replaced")
+                assert not await was_disconnected()
+                await kv.rotate_token_key()
+                await eventually(was_disconnected, "the rotation has closed the relay")
+    finally:
+        cluster.end()

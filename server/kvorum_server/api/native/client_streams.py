@@ -6,6 +6,7 @@ watch streams (``watch_streams.py``) therefore get their ids from the same count
 
 A node sends its hello (``hello.py``) after it has validated the client's. When the node's hello
 changes, a request stream gets the new one immediately, and a watch stream with its next frame.
+Both get a hello immediately if their token is replaced.
 """
 
 from collections import Counter, deque
@@ -274,7 +275,9 @@ class ClientStream(QueuedStream[Item]):
             self.close()
 
     def _check_token(self) -> None:
-        """Replace an invalid token or end the stream. Check again when the token expires."""
+        """Replace the token if its key is retired, and end the stream if the token is invalid.
+        Otherwise check again when the token expires.
+        """
         access = self._streams.access
         if self.identity is not None and (reissued := access.reissue(self.identity, self._token)):
             self._token = reissued[0]

@@ -132,7 +132,7 @@ class RequestStream(ClientStream[Reply]):
         """Remove the queued replies and return them as frames of about FRAME_BYTES_MAX, unless one
         result is larger.
 
-        A ``ServerHello`` comes first, initially and whenever the members or leaders have changed.
+        A ``ServerHello`` comes first, initially and after a change of members, leaders or token.
         """
         fits = self.waiting_bytes < FRAME_BYTES_MAX
         replies = self.take()
