@@ -19,7 +19,7 @@ ROTATION = wire.Submission(rotate_token_key={})
 
 
 class Connected:
-    """A node with one open stream, by default of a user who has logged in with a password."""
+    """A node with one open stream, by default with the token of a password login."""
 
     def __init__(self, seconds=20, identity=None):
         config = dataclasses.replace(
