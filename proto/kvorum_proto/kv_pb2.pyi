@@ -51,16 +51,18 @@ class Withdrawal(_message.Message):
     def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ClientFrame(_message.Message):
-    __slots__ = ("hello", "proposals", "inquiries", "withdrawals")
+    __slots__ = ("hello", "proposals", "inquiries", "withdrawals", "token")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     PROPOSALS_FIELD_NUMBER: _ClassVar[int]
     INQUIRIES_FIELD_NUMBER: _ClassVar[int]
     WITHDRAWALS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
     hello: ClientHello
     proposals: _containers.RepeatedCompositeFieldContainer[Proposal]
     inquiries: _containers.RepeatedCompositeFieldContainer[Inquiry]
     withdrawals: _containers.RepeatedCompositeFieldContainer[Withdrawal]
-    def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ..., withdrawals: _Optional[_Iterable[_Union[Withdrawal, _Mapping]]] = ...) -> None: ...
+    token: str
+    def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ..., withdrawals: _Optional[_Iterable[_Union[Withdrawal, _Mapping]]] = ..., token: _Optional[str] = ...) -> None: ...
 
 class ServerHello(_message.Message):
     __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level", "request_bytes_max", "clock", "token", "token_seconds")
@@ -189,16 +191,18 @@ class PartitionTable(_message.Message):
     def __init__(self, version: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., catalog_index: _Optional[int] = ...) -> None: ...
 
 class WatchFrame(_message.Message):
-    __slots__ = ("hello", "created", "cancelled", "progress")
+    __slots__ = ("hello", "created", "cancelled", "progress", "token")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     CREATED_FIELD_NUMBER: _ClassVar[int]
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
     hello: ClientHello
     created: _containers.RepeatedCompositeFieldContainer[WatchCreate]
     cancelled: _containers.RepeatedScalarFieldContainer[int]
     progress: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., created: _Optional[_Iterable[_Union[WatchCreate, _Mapping]]] = ..., cancelled: _Optional[_Iterable[int]] = ..., progress: _Optional[_Iterable[int]] = ...) -> None: ...
+    token: str
+    def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., created: _Optional[_Iterable[_Union[WatchCreate, _Mapping]]] = ..., cancelled: _Optional[_Iterable[int]] = ..., progress: _Optional[_Iterable[int]] = ..., token: _Optional[str] = ...) -> None: ...
 
 class WatchCreate(_message.Message):
     __slots__ = ("watch", "group", "key", "range_end", "from_revision", "previous", "without_puts", "without_deletes", "origin", "includes_compacted")

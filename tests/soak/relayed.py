@@ -1,7 +1,6 @@
 """The third client process of a soak run: clients that reach only a TCP load balancer.
 
-It has the same command line as ``load.py``, with the balancer as the endpoint. Each expiry of a
-login token ends the clients' relayed streams, so they must log in and open new relays.
+It has the same command line as ``load.py``, with the balancer as the endpoint.
 """
 
 import asyncio

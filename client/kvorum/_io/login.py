@@ -91,6 +91,8 @@ class Login:
         self._dials: dict[str, DialPlain] = {}
         """The addresses at which to renew the token, least recently used first."""
         self._renewal: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        self.renewed_token = ""
+        """The result of the last renewal, which open streams present to outlast their own token."""
         self._is_closed = False
 
     @property
@@ -168,6 +170,7 @@ class Login:
             with contextlib.suppress(StreamBroken):
                 await self._log_in(address, dial)
             if self._ends_at > ends_at:
+                self.renewed_token = self._token
                 return
         self._schedule_renewal()
 

@@ -188,6 +188,7 @@ class Pump(Generic[Frame]):
         self._lookups = lookups
         self._background_calls = background_calls
         self._login = login
+        self._presented_token = ""
         self._outboxes: dict[Link, FrameQueue] = {}
         self._tasks: dict[asyncio.Task[None], Link] = {}
         self._flush_due = self._has_head_start = False
@@ -278,7 +279,20 @@ class Pump(Generic[Frame]):
             # DNS lookups have no timer of their own, so they start only during a flush.
             self._lookups.begin()
 
+    def _present_token(self, token: str) -> None:
+        """Send a renewed token on all streams, which would end when the old one expires.
+
+        A lock holder would then lack its standby connections, possibly during a failover.
+        """
+        self._presented_token = token
+        frame = ClientFrame(token=token).SerializeToString()  # also a valid WatchFrame
+        for link, outbox in self._outboxes.items():
+            if link.state is LinkState.READY:
+                outbox.put(frame)
+
     def _send(self) -> None:
+        if self._login is not None and self._login.renewed_token != self._presented_token:
+            self._present_token(self._login.renewed_token)
         for link, frame in self._core.flush(self.loop.time()):
             self._outboxes[link].put(frame)
 

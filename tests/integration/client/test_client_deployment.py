@@ -431,6 +431,24 @@ async def test_child_with_tls_and_dns_renews_its_own_token(tmp_path: Path) -> No
             assert await root.increment("team/n", 0) == 12
 
 
+async def test_busy_client_keeps_its_connections_when_its_token_expires(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "kvorum")
+    async with (
+        guarded_cluster(tmp_path, 1, options=["--token-lifetime-ms", "12000"]) as cluster,
+        cluster.client() as kv,
+        kv.watch("k") as events,
+    ):
+        for second in range(14):
+            await kv.put("k", str(second))
+            assert (await anext(events)).value == b"%d" % second
+            if second == 0:
+                caplog.clear()
+            await asyncio.sleep(1)
+        assert "connected to" not in caplog.text
+
+
 async def test_token_expiry_is_not_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -274,6 +274,15 @@ class ClientStream(QueuedStream[Item]):
             self.auth_error = rejection
             self.close()
 
+    def renew_token(self, token: str) -> None:
+        """Continue with `token` if it identifies the stream's user.
+
+        Any other token is ignored, because this node may not know its signing key yet.
+        """
+        if self.identity is not None and self._streams.access.identify("", token) == self.identity:
+            self._token = token
+            self._check_token()
+
     def _check_token(self) -> None:
         """Replace the token if its key is retired, and end the stream if the token is invalid.
         Otherwise check again when the token expires.

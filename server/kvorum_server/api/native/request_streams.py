@@ -81,6 +81,8 @@ class RequestStream(ClientStream[Reply]):
             raise BadFrame("the frame is not a valid ClientFrame message") from None
         if not self.is_greeted:
             self.greet(frame)
+        if frame.token:
+            self.renew_token(frame.token)
         proposal_field = frame.proposals
         inquiry_field = frame.inquiries
         check_length(len(proposal_field) + len(inquiry_field), "batches")

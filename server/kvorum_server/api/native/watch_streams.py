@@ -62,6 +62,8 @@ class WatchStream(ClientStream[Watched]):
             self._newest = created.watch
         if not self.is_greeted:
             self.greet(frame)
+        if frame.token:
+            self.renew_token(frame.token)
         self._streams.post(
             WatchesRequested(
                 self.number,

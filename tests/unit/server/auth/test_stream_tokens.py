@@ -1,4 +1,4 @@
-"""Tests for the open streams of clients when the key that signed their tokens is replaced."""
+"""Tests for the open streams of clients when their tokens or the signing key are replaced."""
 
 import dataclasses
 
@@ -10,7 +10,7 @@ from kvorum_server.api.native.client_streams import WIRE_VERSION, ClientStreams
 from kvorum_server.api.native.watch_streams import WatchStreams
 from kvorum_server.auth.tokens import RESCUE, Identity
 from tests.unit.server.api.native.login_setup import FAR
-from tests.unit.server.multigroup.access_setup import GUARDED, Guarded
+from tests.unit.server.multigroup.access_setup import ANN, GUARDED, Guarded
 
 LIFETIME_SECONDS = 60
 NEW_KEY = wire.Submission(set_token_key={"key": b"k" * 32})
@@ -101,3 +101,16 @@ def test_password_change_ends_the_stream_despite_a_new_key():
     node.change(NEW_KEY, wire.Submission(set_password={"name": "bob"}))
     node.hello()
     assert node.stream.is_closed
+
+
+@pytest.mark.parametrize("kind", ["same user", "other user", "rescue", "retired key", "invalid"])
+def test_stream_outlasts_its_token_only_with_a_valid_one_of_its_user(kind):
+    node = Connected(seconds=20)
+    identity = {"other user": ANN, "rescue": RESCUE}.get(kind, node.identity)
+    token = "forged" if kind == "invalid" else node.access.issue(identity, 40)
+    if kind == "retired key":
+        node.change(NEW_KEY)
+    node.stream.receive(WatchFrame(token=token).SerializeToString())
+    assert node.stream.identity == node.identity
+    closed = [node.is_closed_after(seconds) for seconds in (15, 15, 15)]
+    assert closed == [False, kind != "same user", True]
