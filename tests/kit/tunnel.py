@@ -69,6 +69,11 @@ class Balancer:
     async def _run(self) -> None:
         with contextlib.closing(await asyncio.start_server(self._forward, sock=self._socket)):
             await asyncio.to_thread(self._stop.wait)
+            # Stop accepting, and let the last connections reach `_forward`, which closes them.
+            # asyncio needs three iterations of the event loop for that.
+            asyncio.get_running_loop().remove_reader(self._socket)
+            for _ in range(3):
+                await asyncio.sleep(0)
 
     async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.accepted += 1
