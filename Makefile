@@ -1,13 +1,13 @@
-# `make up` and `make test` require only git, make and Python 3.11 to 3.14. They install their dependencies
+# `make up` and `make test` require only git, make and Python 3.14. They install their dependencies
 # into .venv, and reinstall them only when pyproject.toml or requirements/dev.txt changes. `make up`
 # installs only the server, `make build` adds the compiler, and the tests add the development tools.
 #
 # `make check` never changes a tracked file; `make fix` and `make proto` do.
 
-PYTHONS       ?= python3.14 python3.13 python3.12 python3.11 python3
-# grpcio-tools 1.62.3 has no wheel for Python 3.13.
-PROTO_PYTHONS ?= python3.12 python3.11 python3
-NEWEST_PYTHON ?= python3.14
+# The server needs rocksdict, which has no build for Python 3.15. The client library supports both.
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHONS       ?= python$(PYTHON_VERSION) python3
+NEWEST_PYTHON ?= python3.15
 PIP_INSTALL   := -m pip install --quiet --disable-pip-version-check
 VENV          := .venv
 BIN           := $(VENV)/bin
@@ -16,12 +16,11 @@ COMPILER      := $(VENV)/.compiler
 INSTALLED     := $(VENV)/.installed
 COMPILED      := $(VENV)/compiled
 BUILT         := $(COMPILED)/.built
-PROTO_VENV    := .venv-proto
-PROTOC        := $(PROTO_VENV)/bin/python -m grpc_tools.protoc -Iproto
-PROTO_READY   := $(PROTO_VENV)/.installed
+PROTOC        := $(BIN)/python -m grpc_tools.protoc -Iproto
 OLDEST_VENV   := .venv-oldest
 OLDEST_READY  := $(OLDEST_VENV)/.installed
 NEWEST_VENV   := .venv-newest
+NEWEST_READY  := $(NEWEST_VENV)/.installed
 BENCH_VENV    := .venv-bench
 BENCH_READY   := $(BENCH_VENV)/.installed
 WHEELS_VENV   := .venv-wheels
@@ -53,11 +52,13 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
     coordination/test_counters.py coordination/locks/test_elections.py coordination/locks/test_exclusion.py \
     coordination/queues/test_delivery.py recovery/test_backup.py recovery/test_repair.py \
     security/test_tls.py)
-# These tests depend on the internals of asyncio and of the standard library.
-VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/test_closed_connections.py \
+# The tests of the client library and the CLI for Python 3.15. Several depend on the internals of asyncio.
+NEWEST_TESTS  := tests/unit/client tests/unit/proto tests/unit/cli/test_platforms.py \
+  $(addprefix tests/integration/,cli/test_cli.py client/test_client.py coordination/test_counters.py \
+    coordination/test_transaction_threads.py coordination/queues/test_delivery.py) \
   $(addprefix tests/integration/coordination/locks/test_,admission.py blocks.py contexts.py decorators.py \
-    generators.py rejected_uses.py tokens.py) \
-  tests/integration/coordination/test_transaction_threads.py
+    elections.py exclusion.py generators.py rejected_uses.py tokens.py) \
+  $(addprefix $(SCENARIOS)/locks/test_,contexts.py fenced_blocks.py periodic_jobs.py targets.py)
 
 CORES     := $(shell getconf _NPROCESSORS_ONLN)
 WORKERS   ?= $(shell echo $$((2 * $(CORES))))
@@ -71,25 +72,25 @@ SEEDS     ?= 200
 # install with --no-compile, which saves the time for the many modules that are never imported.
 unexport PYTHONDONTWRITEBYTECODE
 
-# Sets $$python to the first interpreter in $(1) that has venv and pip, and whose version is at least
-# 3.11 and below 3.$(2). Fails with the message $(3) if there is none.
-find_python = for python in $(1); do \
-	  "$$python" -c 'import ensurepip, sys, venv; sys.exit(not (3, 11) <= sys.version_info < (3, $(2)))' \
+# Sets $$python to the first interpreter in PYTHONS that has the version PYTHON_VERSION, venv and pip.
+find_python = for python in $(PYTHONS); do \
+	  "$$python" -c 'import ensurepip, sys, venv; sys.exit(not sys.version.startswith("$(PYTHON_VERSION)."))' \
 	    2>/dev/null && break; \
 	  python=; \
 	done; \
-	test -n "$$python" || { echo "$(3)" >&2; exit 1; }
+	test -n "$$python" || { echo "kvorum's server needs Python $(PYTHON_VERSION) with its venv module." \
+	  "Install it, for example with 'uv python install', or name it with PYTHONS=/path/to/python." >&2; exit 1; }
 
-# Creates the environment $(1) with $$python. A working one is kept, because a second interpreter would break it.
-create_venv = $(1)/bin/python -c 'import pip' 2>/dev/null || "$$python" -m venv --clear $(1)
+# Creates the environment $(1). A working one with the right version of Python is kept.
+create_venv = $(find_python); \
+	{ test -d $(1)/lib/python$(PYTHON_VERSION) && $(1)/bin/python -c 'import pip' 2>/dev/null; } \
+	  || "$$python" -m venv --clear $(1)
 
 # Runs a command with its output in the file $(1), and prints that file only if the command fails.
 logged = { $(2); } >$(1) 2>&1 || { cat $(1) >&2; exit 1; }
 
-$(SERVER): pyproject.toml requirements/dev.txt client/kvorum/_version.py
-	@$(call find_python,$(PYTHONS),99,kvorum needs Python 3.11 or newer with its venv module \
-	  (on Debian and Ubuntu: apt-get install python3-venv).); \
-	$(call create_venv,$(VENV))
+$(SERVER): .python-version pyproject.toml requirements/dev.txt client/kvorum/_version.py
+	@$(call create_venv,$(VENV))
 	@echo "Installing the server into $(VENV) with $$($(BIN)/python --version) ..."
 	@echo "Downloading its dependencies (log: $(VENV)/install.log) ..."
 	@$(call logged,$(VENV)/install.log,KVORUM_COMPILE=0 $(BIN)/python $(subst --quiet,,$(PIP_INSTALL)) \
@@ -118,51 +119,43 @@ $(INSTALLED): $(SERVER) | $(COMPILER)
 	@$(call logged,$(VENV)/install.log,$(BIN)/python $(PIP_INSTALL) --no-compile -r requirements/dev.txt)
 	@touch $@
 
-$(PROTO_READY): requirements/proto.txt
-	@$(call find_python,$(PROTO_PYTHONS),13,The protobuf compiler of requirements/proto.txt has no \
-	  wheel for Python 3.13: make proto and make check need a Python 3.11 or 3.12.); \
-	$(call create_venv,$(PROTO_VENV))
-	@$(PROTO_VENV)/bin/python $(PIP_INSTALL) --no-compile -r requirements/proto.txt
-	@touch $@
-
 # Installs a compiled kvorum with the oldest version of each dependency that pyproject.toml allows. The
-# compiler and the test tools are current. The oldest grpcio has no wheel for Python 3.13.
-# The core is compiled a second time only if .venv has another version of Python.
+# compiler and the test tools are current.
 $(OLDEST_READY): $(BUILT) $(SOURCES)
-	@$(call find_python,$(PROTO_PYTHONS),13,The oldest dependencies need a Python 3.11 or 3.12.); \
-	"$$python" -m venv --clear $(OLDEST_VENV)
+	@$(BIN)/python -m venv --clear $(OLDEST_VENV)
 	@$(OLDEST_VENV)/bin/python -c 'import tomllib; project = tomllib.load(open("pyproject.toml", "rb")); \
 	  needs = project["project"]; print(*project["build-system"]["requires"], *needs["dependencies"], \
 	  *needs["optional-dependencies"]["server"], sep="\n")' | sed 's/>=/==/' > $(OLDEST_VENV)/oldest.txt
 	@grep -E '^(hypothesis|pytest|pytest-asyncio|pytest-timeout|mypy|setuptools|types-protobuf)==' \
 	  requirements/dev.txt >> $(OLDEST_VENV)/oldest.txt
 	@$(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-compile -r $(OLDEST_VENV)/oldest.txt
-	@site=$$(echo $(OLDEST_VENV)/lib/python3*/site-packages); \
-	if test -d $(VENV)/$${site#*/}; then mode=0; else mode=required; echo "Compiling kvorum into $(OLDEST_VENV) ..."; fi; \
-	KVORUM_COMPILE=$$mode $(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-deps --no-build-isolation --force-reinstall . && \
-	if test $$mode = 0; then cp -R $(COMPILED)/* $$site; fi
+	@KVORUM_COMPILE=0 $(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-deps --no-build-isolation --force-reinstall .
+	@cp -R $(COMPILED)/* $(OLDEST_VENV)/lib/python$(PYTHON_VERSION)/site-packages
 	@$(OLDEST_VENV)/bin/python -m pip uninstall --quiet --yes mypy librt
 	@$(OLDEST_VENV)/bin/python -c 'from kvorum_server.compilation import is_compiled; assert is_compiled()'
 	@touch $@
 
+$(NEWEST_READY): pyproject.toml requirements/dev.txt
+	@$(NEWEST_PYTHON) -m venv --clear $(NEWEST_VENV)
+	@grep -v '^rocksdict==' requirements/dev.txt > $(NEWEST_VENV)/requirements.txt
+	@KVORUM_COMPILE=0 $(NEWEST_VENV)/bin/python $(PIP_INSTALL) --no-compile -r $(NEWEST_VENV)/requirements.txt --editable .
+	@touch $@
+
 # Benchmarks run an installed wheel, with the core compiled if there is a C compiler.
 $(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
-	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
-	$(call create_venv,$(BENCH_VENV))
+	@$(call create_venv,$(BENCH_VENV))
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) -r requirements/dev.txt -r requirements/bench.txt
 	@echo "Installing kvorum into $(BENCH_VENV); compiling takes a few minutes ..."
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) --force-reinstall --no-deps .
 	@touch $@
 
 $(WHEELS_READY): requirements/wheels.txt
-	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
-	$(call create_venv,$(WHEELS_VENV))
+	@$(call create_venv,$(WHEELS_VENV))
 	@$(WHEELS_VENV)/bin/python $(PIP_INSTALL) -r requirements/wheels.txt
 	@touch $@
 
 $(DOCS_READY): requirements/docs.txt
-	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
-	$(call create_venv,$(DOCS_VENV))
+	@$(call create_venv,$(DOCS_VENV))
 	@$(DOCS_VENV)/bin/python $(PIP_INSTALL) --no-compile -r requirements/docs.txt
 	@touch $@
 
@@ -248,10 +241,9 @@ oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies t
 	  tests/integration/client/test_client.py tests/integration/cluster/test_compilation.py -k 'not up_'
 
 .PHONY: newest
-newest: ## Run the quick tests, and those that depend on Python's version, on NEWEST_PYTHON=python3.14
-	@$(MAKE) --no-print-directory test VENV=$(NEWEST_VENV) PYTHONS=$(NEWEST_PYTHON) MORE_TESTS="$(VERSION_TESTS)"
-	@$(NEWEST_VENV)/bin/pytest --numprocesses auto $(addprefix $(SCENARIOS)/locks/test_,contexts.py \
-	  fenced_blocks.py periodic_jobs.py targets.py) $(ARGS)
+newest: $(INSTALLED) $(NEWEST_READY) ## Test the client library and the CLI on NEWEST_PYTHON=python3.15, with nodes from .venv
+	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" $(NEWEST_VENV)/bin/pytest --numprocesses auto --dist loadfile \
+	  $(NEWEST_TESTS) -k 'not up_' $(ARGS)
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing
@@ -272,11 +264,11 @@ docs: $(DOCS_READY) ## Build the documentation into build/docs and validate its 
 	@$(DOCS_VENV)/bin/mkdocs build
 
 .PHONY: proto
-proto: $(PROTO_READY) ## Generate the protobuf modules from proto/kvorum_proto/*.proto
+proto: $(INSTALLED) ## Generate the protobuf modules from proto/kvorum_proto/*.proto
 	@$(PROTOC) --python_out=proto --pyi_out=proto $(PROTO_SOURCES)
 
 .PHONY: proto-check
-proto-check: $(PROTO_READY) ## Compare the protobuf modules with what 'make proto' would write
+proto-check: $(INSTALLED) ## Compare the protobuf modules with what 'make proto' would write
 	@fresh=$$(mktemp -d) && trap 'rm -rf "$$fresh"' EXIT && mkdir "$$fresh/kvorum_proto" && \
 	$(PROTOC) --python_out="$$fresh" --pyi_out="$$fresh" $(PROTO_SOURCES) && \
 	for module in "$$fresh"/kvorum_proto/*_pb2.py*; do \
@@ -317,12 +309,12 @@ bench: $(BENCH_READY) ## Run the benchmarks, by default against etcd (ARGS="clie
 	@$(BENCH_VENV)/bin/python -m bench $(ARGS)
 
 .PHONY: wheels
-wheels: $(WHEELS_READY) ## Build compiled wheels for Python 3.11 to 3.14 into dist/ and start a node from each
+wheels: $(WHEELS_READY) ## Build a compiled wheel into dist/ and start a node from it
 	@$(WHEELS_VENV)/bin/python tools/build/build_wheels.py
 
 .PHONY: lock
 lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.txt
-	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
+	@$(find_python); \
 	fresh=$$(mktemp -d) && trap 'rm -rf "$$fresh"' EXIT && "$$python" -m venv "$$fresh" && \
 	"$$fresh/bin/python" $(PIP_INSTALL) --upgrade pip && \
 	"$$fresh/bin/python" $(PIP_INSTALL) --group dev --editable '.[server]' && \
@@ -332,6 +324,6 @@ lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.
 
 .PHONY: clean
 clean: ## Remove the virtual environments, caches and builds; keep the data of 'make up'
-	@rm -rf $(VENV) $(PROTO_VENV) $(BENCH_VENV) $(OLDEST_VENV) $(NEWEST_VENV) $(WHEELS_VENV) $(DOCS_VENV) build dist \
+	@rm -rf $(VENV) $(BENCH_VENV) $(OLDEST_VENV) $(NEWEST_VENV) $(WHEELS_VENV) $(DOCS_VENV) build dist \
 	  .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	@find client server cli proto tests -name __pycache__ -type d -exec rm -rf {} +

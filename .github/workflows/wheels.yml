@@ -19,11 +19,7 @@ jobs:
         run: grep -Fx "__version__ = \"${GITHUB_REF_NAME#v}\"" client/kvorum/_version.py
       - uses: actions/setup-python@v6
         with:
-          python-version: |
-            3.11
-            3.12
-            3.13
-            3.14
+          python-version-file: .python-version
       - run: make wheels
       - uses: actions/upload-artifact@v4
         with:

@@ -2,7 +2,8 @@ from kvorum_proto import backup_pb2 as _backup_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -102,4 +103,4 @@ class SegmentHeader(_message.Message):
     gap_times: _containers.RepeatedCompositeFieldContainer[ArchivePeriod]
     is_gap_measured: bool
     steady_time_us: int
-    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ..., gap_times: _Optional[_Iterable[_Union[ArchivePeriod, _Mapping]]] = ..., is_gap_measured: bool = ..., steady_time_us: _Optional[int] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ..., gap_times: _Optional[_Iterable[_Union[ArchivePeriod, _Mapping]]] = ..., is_gap_measured: _Optional[bool] = ..., steady_time_us: _Optional[int] = ...) -> None: ...

@@ -2,7 +2,8 @@ from kvorum_proto import command_pb2 as _command_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -38,4 +39,4 @@ class WhoAmIResponse(_message.Message):
     user: str
     method: str
     roles: _containers.RepeatedCompositeFieldContainer[_command_pb2.Role]
-    def __init__(self, auth_enabled: bool = ..., user: _Optional[str] = ..., method: _Optional[str] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ...) -> None: ...
+    def __init__(self, auth_enabled: _Optional[bool] = ..., user: _Optional[str] = ..., method: _Optional[str] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ...) -> None: ...

@@ -2,7 +2,8 @@ from kvorum_proto import command_pb2 as _command_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -59,7 +60,7 @@ class BackupUsers(_message.Message):
     last_number: int
     revoked_certificates: _containers.RepeatedCompositeFieldContainer[_command_pb2.RevokedCertificate]
     kept_owners: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[_command_pb2.User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ..., last_number: _Optional[int] = ..., revoked_certificates: _Optional[_Iterable[_Union[_command_pb2.RevokedCertificate, _Mapping]]] = ..., kept_owners: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, enabled: _Optional[bool] = ..., users: _Optional[_Iterable[_Union[_command_pb2.User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ..., last_number: _Optional[int] = ..., revoked_certificates: _Optional[_Iterable[_Union[_command_pb2.RevokedCertificate, _Mapping]]] = ..., kept_owners: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BackupGroup(_message.Message):
     __slots__ = ("group", "revision", "compacted_revision", "index", "term", "log_time")

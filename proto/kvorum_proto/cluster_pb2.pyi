@@ -4,7 +4,8 @@ from kvorum_proto import kv_pb2 as _kv_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -20,7 +21,7 @@ class StatusRequest(_message.Message):
     __slots__ = ("activity",)
     ACTIVITY_FIELD_NUMBER: _ClassVar[int]
     activity: bool
-    def __init__(self, activity: bool = ...) -> None: ...
+    def __init__(self, activity: _Optional[bool] = ...) -> None: ...
 
 class GroupStatus(_message.Message):
     __slots__ = ("group", "replica", "role", "term", "leader", "commit", "applied", "log_first", "log_last", "checkpoint", "revision", "compacted_revision", "log_time", "sessions", "lag", "rebuilding", "compared_index", "compared_log_time", "comparison", "differs", "replicas", "waiting", "leases", "write_quorum", "election_quorum", "transactions", "log_bytes", "backup_at", "oldest_transaction_ms", "spare_voters", "history_since", "history_bytes", "undo_budget_bytes", "undo_age_seconds", "undo_reach_seconds", "expiry_lag_ms")
@@ -96,7 +97,7 @@ class GroupStatus(_message.Message):
     undo_age_seconds: float
     undo_reach_seconds: float
     expiry_lag_ms: int
-    def __init__(self, group: _Optional[int] = ..., replica: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., log_first: _Optional[int] = ..., log_last: _Optional[int] = ..., checkpoint: _Optional[int] = ..., revision: _Optional[int] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ..., sessions: _Optional[int] = ..., lag: _Optional[int] = ..., rebuilding: bool = ..., compared_index: _Optional[int] = ..., compared_log_time: _Optional[int] = ..., comparison: _Optional[str] = ..., differs: bool = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., waiting: _Optional[str] = ..., leases: _Optional[int] = ..., write_quorum: _Optional[int] = ..., election_quorum: _Optional[int] = ..., transactions: _Optional[int] = ..., log_bytes: _Optional[int] = ..., backup_at: _Optional[float] = ..., oldest_transaction_ms: _Optional[int] = ..., spare_voters: _Optional[int] = ..., history_since: _Optional[float] = ..., history_bytes: _Optional[int] = ..., undo_budget_bytes: _Optional[int] = ..., undo_age_seconds: _Optional[float] = ..., undo_reach_seconds: _Optional[float] = ..., expiry_lag_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, group: _Optional[int] = ..., replica: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., log_first: _Optional[int] = ..., log_last: _Optional[int] = ..., checkpoint: _Optional[int] = ..., revision: _Optional[int] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ..., sessions: _Optional[int] = ..., lag: _Optional[int] = ..., rebuilding: _Optional[bool] = ..., compared_index: _Optional[int] = ..., compared_log_time: _Optional[int] = ..., comparison: _Optional[str] = ..., differs: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., waiting: _Optional[str] = ..., leases: _Optional[int] = ..., write_quorum: _Optional[int] = ..., election_quorum: _Optional[int] = ..., transactions: _Optional[int] = ..., log_bytes: _Optional[int] = ..., backup_at: _Optional[float] = ..., oldest_transaction_ms: _Optional[int] = ..., spare_voters: _Optional[int] = ..., history_since: _Optional[float] = ..., history_bytes: _Optional[int] = ..., undo_budget_bytes: _Optional[int] = ..., undo_age_seconds: _Optional[float] = ..., undo_reach_seconds: _Optional[float] = ..., expiry_lag_ms: _Optional[int] = ...) -> None: ...
 
 class ReplicaStatus(_message.Message):
     __slots__ = ("replica", "identity", "role", "matched", "heard")
@@ -110,7 +111,7 @@ class ReplicaStatus(_message.Message):
     role: str
     matched: int
     heard: bool
-    def __init__(self, replica: _Optional[int] = ..., identity: _Optional[int] = ..., role: _Optional[str] = ..., matched: _Optional[int] = ..., heard: bool = ...) -> None: ...
+    def __init__(self, replica: _Optional[int] = ..., identity: _Optional[int] = ..., role: _Optional[str] = ..., matched: _Optional[int] = ..., heard: _Optional[bool] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
     __slots__ = ("identity", "name", "address", "connected", "learner", "leaving", "expected", "replaces", "zone", "weight", "round_trip_ms", "silent_seconds")
@@ -138,7 +139,7 @@ class MemberStatus(_message.Message):
     weight: int
     round_trip_ms: float
     silent_seconds: float
-    def __init__(self, identity: _Optional[int] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., connected: bool = ..., learner: bool = ..., leaving: bool = ..., expected: bool = ..., replaces: _Optional[str] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., round_trip_ms: _Optional[float] = ..., silent_seconds: _Optional[float] = ...) -> None: ...
+    def __init__(self, identity: _Optional[int] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., connected: _Optional[bool] = ..., learner: _Optional[bool] = ..., leaving: _Optional[bool] = ..., expected: _Optional[bool] = ..., replaces: _Optional[str] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., round_trip_ms: _Optional[float] = ..., silent_seconds: _Optional[float] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
     __slots__ = ("cluster_id", "identity", "name", "version", "protocol", "level", "groups", "members", "disk_bytes", "disk_free_bytes", "resident_bytes", "uptime_seconds", "loop_lag_ms", "alarms", "table", "log_bytes", "state_bytes", "client_streams", "watches", "answered", "dns_answered", "dns_limited", "dns_malformed", "in_flight", "write_pressure", "activity", "election_timeout_ms", "open_files", "open_files_max", "compiled", "wall_time", "clock_steps", "certificate_ends", "ca_ends", "certificate_begins", "ca_begins", "certificate_serial", "accepts_plaintext", "auth_enabled", "administrators", "etcd_tag", "storage_quota_bytes", "storage_used_bytes", "storage_quota_exceeded", "limits", "archive_lag_seconds", "archive_interval_seconds", "archives", "log_free_bytes", "state_free_bytes", "listens_beyond_loopback")
@@ -244,7 +245,7 @@ class StatusResponse(_message.Message):
     log_free_bytes: int
     state_free_bytes: int
     listens_beyond_loopback: bool
-    def __init__(self, cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., protocol: _Optional[str] = ..., level: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., disk_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., resident_bytes: _Optional[int] = ..., uptime_seconds: _Optional[float] = ..., loop_lag_ms: _Optional[float] = ..., alarms: _Optional[_Iterable[str]] = ..., table: _Optional[_Union[_kv_pb2.PartitionTable, _Mapping]] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., client_streams: _Optional[int] = ..., watches: _Optional[int] = ..., answered: _Optional[int] = ..., dns_answered: _Optional[int] = ..., dns_limited: _Optional[int] = ..., dns_malformed: _Optional[int] = ..., in_flight: _Optional[int] = ..., write_pressure: _Optional[float] = ..., activity: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., election_timeout_ms: _Optional[int] = ..., open_files: _Optional[int] = ..., open_files_max: _Optional[int] = ..., compiled: bool = ..., wall_time: _Optional[float] = ..., clock_steps: _Optional[int] = ..., certificate_ends: _Optional[float] = ..., ca_ends: _Optional[float] = ..., certificate_begins: _Optional[float] = ..., ca_begins: _Optional[float] = ..., certificate_serial: _Optional[str] = ..., accepts_plaintext: bool = ..., auth_enabled: bool = ..., administrators: _Optional[int] = ..., etcd_tag: _Optional[str] = ..., storage_quota_bytes: _Optional[int] = ..., storage_used_bytes: _Optional[int] = ..., storage_quota_exceeded: bool = ..., limits: _Optional[_Iterable[_Union[LimitUsage, _Mapping]]] = ..., archive_lag_seconds: _Optional[float] = ..., archive_interval_seconds: _Optional[float] = ..., archives: _Optional[_Iterable[_Union[ArchiveStatus, _Mapping]]] = ..., log_free_bytes: _Optional[int] = ..., state_free_bytes: _Optional[int] = ..., listens_beyond_loopback: bool = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., protocol: _Optional[str] = ..., level: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., disk_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., resident_bytes: _Optional[int] = ..., uptime_seconds: _Optional[float] = ..., loop_lag_ms: _Optional[float] = ..., alarms: _Optional[_Iterable[str]] = ..., table: _Optional[_Union[_kv_pb2.PartitionTable, _Mapping]] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., client_streams: _Optional[int] = ..., watches: _Optional[int] = ..., answered: _Optional[int] = ..., dns_answered: _Optional[int] = ..., dns_limited: _Optional[int] = ..., dns_malformed: _Optional[int] = ..., in_flight: _Optional[int] = ..., write_pressure: _Optional[float] = ..., activity: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., election_timeout_ms: _Optional[int] = ..., open_files: _Optional[int] = ..., open_files_max: _Optional[int] = ..., compiled: _Optional[bool] = ..., wall_time: _Optional[float] = ..., clock_steps: _Optional[int] = ..., certificate_ends: _Optional[float] = ..., ca_ends: _Optional[float] = ..., certificate_begins: _Optional[float] = ..., ca_begins: _Optional[float] = ..., certificate_serial: _Optional[str] = ..., accepts_plaintext: _Optional[bool] = ..., auth_enabled: _Optional[bool] = ..., administrators: _Optional[int] = ..., etcd_tag: _Optional[str] = ..., storage_quota_bytes: _Optional[int] = ..., storage_used_bytes: _Optional[int] = ..., storage_quota_exceeded: _Optional[bool] = ..., limits: _Optional[_Iterable[_Union[LimitUsage, _Mapping]]] = ..., archive_lag_seconds: _Optional[float] = ..., archive_interval_seconds: _Optional[float] = ..., archives: _Optional[_Iterable[_Union[ArchiveStatus, _Mapping]]] = ..., log_free_bytes: _Optional[int] = ..., state_free_bytes: _Optional[int] = ..., listens_beyond_loopback: _Optional[bool] = ...) -> None: ...
 
 class ArchiveStatus(_message.Message):
     __slots__ = ("location", "lag_seconds", "interval_seconds", "damage", "gap_start", "gap_end")
@@ -341,7 +342,7 @@ class ReclaimProgress(_message.Message):
     done: bool
     error: str
     bytes_held: int
-    def __init__(self, bytes_before: _Optional[int] = ..., bytes_now: _Optional[int] = ..., done: bool = ..., error: _Optional[str] = ..., bytes_held: _Optional[int] = ...) -> None: ...
+    def __init__(self, bytes_before: _Optional[int] = ..., bytes_now: _Optional[int] = ..., done: _Optional[bool] = ..., error: _Optional[str] = ..., bytes_held: _Optional[int] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("group", "revision_min", "can_confirm", "confirmation", "with_remaining")
@@ -355,7 +356,7 @@ class BackupRequest(_message.Message):
     can_confirm: bool
     confirmation: bool
     with_remaining: bool
-    def __init__(self, group: _Optional[int] = ..., revision_min: _Optional[int] = ..., can_confirm: bool = ..., confirmation: bool = ..., with_remaining: bool = ...) -> None: ...
+    def __init__(self, group: _Optional[int] = ..., revision_min: _Optional[int] = ..., can_confirm: _Optional[bool] = ..., confirmation: _Optional[bool] = ..., with_remaining: _Optional[bool] = ...) -> None: ...
 
 class BackupChunk(_message.Message):
     __slots__ = ("error", "start", "items", "count", "checksum", "last", "leases")
@@ -373,7 +374,7 @@ class BackupChunk(_message.Message):
     checksum: bytes
     last: bool
     leases: bytes
-    def __init__(self, error: _Optional[_Union[_command_pb2.Error, _Mapping]] = ..., start: _Optional[_Union[BackupStart, _Mapping]] = ..., items: _Optional[bytes] = ..., count: _Optional[int] = ..., checksum: _Optional[bytes] = ..., last: bool = ..., leases: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, error: _Optional[_Union[_command_pb2.Error, _Mapping]] = ..., start: _Optional[_Union[BackupStart, _Mapping]] = ..., items: _Optional[bytes] = ..., count: _Optional[int] = ..., checksum: _Optional[bytes] = ..., last: _Optional[bool] = ..., leases: _Optional[bytes] = ...) -> None: ...
 
 class BackupStart(_message.Message):
     __slots__ = ("header", "group", "awaits_confirmation")
@@ -383,4 +384,4 @@ class BackupStart(_message.Message):
     header: _backup_pb2.BackupHeader
     group: _backup_pb2.BackupGroup
     awaits_confirmation: bool
-    def __init__(self, header: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., group: _Optional[_Union[_backup_pb2.BackupGroup, _Mapping]] = ..., awaits_confirmation: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., group: _Optional[_Union[_backup_pb2.BackupGroup, _Mapping]] = ..., awaits_confirmation: _Optional[bool] = ...) -> None: ...

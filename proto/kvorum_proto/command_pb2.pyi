@@ -2,7 +2,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -216,7 +217,7 @@ class Submission(_message.Message):
     renew_tokens: RenewTokens
     raise_limits: RaiseLimits
     record_archive: RecordArchive
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., may_reserve: bool = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., fences: _Optional[bytes] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., adopt_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., add_jobs: _Optional[_Union[AddJobs, _Mapping]] = ..., claim: _Optional[_Union[Claim, _Mapping]] = ..., freeze: _Optional[_Union[Freeze, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ..., raise_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., record_archive: _Optional[_Union[RecordArchive, _Mapping]] = ...) -> None: ...
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: _Optional[bool] = ..., may_reserve: _Optional[bool] = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., fences: _Optional[bytes] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., adopt_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., add_jobs: _Optional[_Union[AddJobs, _Mapping]] = ..., claim: _Optional[_Union[Claim, _Mapping]] = ..., freeze: _Optional[_Union[Freeze, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ..., raise_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., record_archive: _Optional[_Union[RecordArchive, _Mapping]] = ...) -> None: ...
 
 class UserLimits(_message.Message):
     __slots__ = ("sessions_max", "leases_max", "is_administrator")
@@ -226,7 +227,7 @@ class UserLimits(_message.Message):
     sessions_max: int
     leases_max: int
     is_administrator: bool
-    def __init__(self, sessions_max: _Optional[int] = ..., leases_max: _Optional[int] = ..., is_administrator: bool = ...) -> None: ...
+    def __init__(self, sessions_max: _Optional[int] = ..., leases_max: _Optional[int] = ..., is_administrator: _Optional[bool] = ...) -> None: ...
 
 class RequestId(_message.Message):
     __slots__ = ("id", "digest")
@@ -256,7 +257,7 @@ class Author(_message.Message):
     started_us: int
     name: str
     range_delete: int
-    def __init__(self, user: _Optional[int] = ..., expired: bool = ..., transaction: _Optional[bytes] = ..., started_us: _Optional[int] = ..., name: _Optional[str] = ..., range_delete: _Optional[int] = ...) -> None: ...
+    def __init__(self, user: _Optional[int] = ..., expired: _Optional[bool] = ..., transaction: _Optional[bytes] = ..., started_us: _Optional[int] = ..., name: _Optional[str] = ..., range_delete: _Optional[int] = ...) -> None: ...
 
 class EventLeases(_message.Message):
     __slots__ = ("position", "ttl_ms", "deadline", "private", "owner", "removed_lease", "removed_deadline", "addend")
@@ -276,7 +277,7 @@ class EventLeases(_message.Message):
     removed_lease: int
     removed_deadline: int
     addend: int
-    def __init__(self, position: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., deadline: _Optional[int] = ..., private: bool = ..., owner: _Optional[int] = ..., removed_lease: _Optional[int] = ..., removed_deadline: _Optional[int] = ..., addend: _Optional[int] = ...) -> None: ...
+    def __init__(self, position: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., deadline: _Optional[int] = ..., private: _Optional[bool] = ..., owner: _Optional[int] = ..., removed_lease: _Optional[int] = ..., removed_deadline: _Optional[int] = ..., addend: _Optional[int] = ...) -> None: ...
 
 class EventTrailer(_message.Message):
     __slots__ = ("time_us", "run_start", "revisions", "authors", "entry_bytes", "earlier_bytes", "leases")
@@ -334,7 +335,7 @@ class Put(_message.Message):
     sequential: bool
     shares_suffix: bool
     job: JobOptions
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., previous: bool = ..., ignore_value: bool = ..., ignore_lease: bool = ..., ttl_ms: _Optional[int] = ..., sequential: bool = ..., shares_suffix: bool = ..., job: _Optional[_Union[JobOptions, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., previous: _Optional[bool] = ..., ignore_value: _Optional[bool] = ..., ignore_lease: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., sequential: _Optional[bool] = ..., shares_suffix: _Optional[bool] = ..., job: _Optional[_Union[JobOptions, _Mapping]] = ...) -> None: ...
 
 class JobOptions(_message.Message):
     __slots__ = ("group", "key", "delay_ms")
@@ -374,7 +375,7 @@ class Claim(_message.Message):
     ttl_ms: int
     worker: bytes
     withdraws: bool
-    def __init__(self, queue: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., worker: _Optional[bytes] = ..., withdraws: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., worker: _Optional[bytes] = ..., withdraws: _Optional[bool] = ...) -> None: ...
 
 class ClaimResult(_message.Message):
     __slots__ = ("job", "revision", "deliveries", "payload", "options", "time_us")
@@ -402,7 +403,7 @@ class AwaitJob(_message.Message):
     wait_ms: int
     now_us: int
     count_only: bool
-    def __init__(self, queue: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., now_us: _Optional[int] = ..., count_only: bool = ...) -> None: ...
+    def __init__(self, queue: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., now_us: _Optional[int] = ..., count_only: _Optional[bool] = ...) -> None: ...
 
 class AwaitJobResult(_message.Message):
     __slots__ = ("has_job", "waiters")
@@ -410,7 +411,7 @@ class AwaitJobResult(_message.Message):
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     has_job: bool
     waiters: int
-    def __init__(self, has_job: bool = ..., waiters: _Optional[int] = ...) -> None: ...
+    def __init__(self, has_job: _Optional[bool] = ..., waiters: _Optional[int] = ...) -> None: ...
 
 class Delete(_message.Message):
     __slots__ = ("key", "previous")
@@ -418,7 +419,7 @@ class Delete(_message.Message):
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     previous: bool
-    def __init__(self, key: _Optional[bytes] = ..., previous: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., previous: _Optional[bool] = ...) -> None: ...
 
 class DeleteRange(_message.Message):
     __slots__ = ("key", "range_end", "previous", "atomic", "id")
@@ -432,7 +433,7 @@ class DeleteRange(_message.Message):
     previous: bool
     atomic: bool
     id: int
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., previous: bool = ..., atomic: bool = ..., id: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., previous: _Optional[bool] = ..., atomic: _Optional[bool] = ..., id: _Optional[int] = ...) -> None: ...
 
 class Increment(_message.Message):
     __slots__ = ("key", "by", "minimum", "maximum", "ttl_ms")
@@ -582,7 +583,7 @@ class TransactionPart(_message.Message):
     first_suffix: int
     owner: int
     shares_appends: bool
-    def __init__(self, reads: _Optional[_Iterable[_Union[KeyRead, _Mapping]]] = ..., scans: _Optional[_Iterable[_Union[RangeRead, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., everything: bool = ..., first_suffix: _Optional[int] = ..., owner: _Optional[int] = ..., shares_appends: bool = ...) -> None: ...
+    def __init__(self, reads: _Optional[_Iterable[_Union[KeyRead, _Mapping]]] = ..., scans: _Optional[_Iterable[_Union[RangeRead, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., everything: _Optional[bool] = ..., first_suffix: _Optional[int] = ..., owner: _Optional[int] = ..., shares_appends: _Optional[bool] = ...) -> None: ...
 
 class Fence(_message.Message):
     __slots__ = ("key", "token")
@@ -674,7 +675,7 @@ class Decide(_message.Message):
     commit: bool
     part: TransactionPart
     participants: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, transaction: _Optional[_Union[TransactionId, _Mapping]] = ..., commit: bool = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., participants: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, transaction: _Optional[_Union[TransactionId, _Mapping]] = ..., commit: _Optional[bool] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., participants: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Recover(_message.Message):
     __slots__ = ("transaction",)
@@ -688,7 +689,7 @@ class Finish(_message.Message):
     COMMITTED_FIELD_NUMBER: _ClassVar[int]
     transaction: TransactionId
     committed: bool
-    def __init__(self, transaction: _Optional[_Union[TransactionId, _Mapping]] = ..., committed: bool = ...) -> None: ...
+    def __init__(self, transaction: _Optional[_Union[TransactionId, _Mapping]] = ..., committed: _Optional[bool] = ...) -> None: ...
 
 class Settle(_message.Message):
     __slots__ = ("transaction", "participants")
@@ -770,7 +771,7 @@ class AddMember(_message.Message):
     name: str
     address: str
     learner: bool
-    def __init__(self, name: _Optional[str] = ..., address: _Optional[str] = ..., learner: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., address: _Optional[str] = ..., learner: _Optional[bool] = ...) -> None: ...
 
 class ReplaceMember(_message.Message):
     __slots__ = ("name", "new_name", "address")
@@ -816,7 +817,7 @@ class DrainMember(_message.Message):
     UNDO_FIELD_NUMBER: _ClassVar[int]
     name: str
     undo: bool
-    def __init__(self, name: _Optional[str] = ..., undo: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., undo: _Optional[bool] = ...) -> None: ...
 
 class SetReplicas(_message.Message):
     __slots__ = ("replicas",)
@@ -897,7 +898,7 @@ class MemberInfo(_message.Message):
     weight: int
     ring_number: int
     draining: bool
-    def __init__(self, identity: _Optional[int] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., supported_level: _Optional[int] = ..., learner: bool = ..., leaving_since: _Optional[int] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., ring_number: _Optional[int] = ..., draining: bool = ...) -> None: ...
+    def __init__(self, identity: _Optional[int] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., supported_level: _Optional[int] = ..., learner: _Optional[bool] = ..., leaving_since: _Optional[int] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., ring_number: _Optional[int] = ..., draining: _Optional[bool] = ...) -> None: ...
 
 class ExpectedMember(_message.Message):
     __slots__ = ("name", "address", "learner", "replaces")
@@ -909,7 +910,7 @@ class ExpectedMember(_message.Message):
     address: str
     learner: bool
     replaces: int
-    def __init__(self, name: _Optional[str] = ..., address: _Optional[str] = ..., learner: bool = ..., replaces: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., address: _Optional[str] = ..., learner: _Optional[bool] = ..., replaces: _Optional[int] = ...) -> None: ...
 
 class Seat(_message.Message):
     __slots__ = ("identity", "voter", "replaces")
@@ -919,7 +920,7 @@ class Seat(_message.Message):
     identity: int
     voter: bool
     replaces: int
-    def __init__(self, identity: _Optional[int] = ..., voter: bool = ..., replaces: _Optional[int] = ...) -> None: ...
+    def __init__(self, identity: _Optional[int] = ..., voter: _Optional[bool] = ..., replaces: _Optional[int] = ...) -> None: ...
 
 class Placement(_message.Message):
     __slots__ = ("group", "version", "seats", "replicas")
@@ -987,7 +988,7 @@ class Grant(_message.Message):
     range_end: bytes
     read: bool
     write: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., read: bool = ..., write: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., read: _Optional[bool] = ..., write: _Optional[bool] = ...) -> None: ...
 
 class Role(_message.Message):
     __slots__ = ("name", "grants", "capabilities")
@@ -1023,7 +1024,7 @@ class RemoveUser(_message.Message):
     KEEP_LEASES_FIELD_NUMBER: _ClassVar[int]
     name: str
     keep_leases: bool
-    def __init__(self, name: _Optional[str] = ..., keep_leases: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., keep_leases: _Optional[bool] = ...) -> None: ...
 
 class AddRole(_message.Message):
     __slots__ = ("name",)
@@ -1059,7 +1060,7 @@ class SetAuth(_message.Message):
     __slots__ = ("enabled",)
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
-    def __init__(self, enabled: bool = ...) -> None: ...
+    def __init__(self, enabled: _Optional[bool] = ...) -> None: ...
 
 class SetTokenKey(_message.Message):
     __slots__ = ("key",)
@@ -1075,7 +1076,7 @@ class RevokeCertificate(_message.Message):
     serial: str
     name: str
     undo: bool
-    def __init__(self, serial: _Optional[str] = ..., name: _Optional[str] = ..., undo: bool = ...) -> None: ...
+    def __init__(self, serial: _Optional[str] = ..., name: _Optional[str] = ..., undo: _Optional[bool] = ...) -> None: ...
 
 class RevokedCertificate(_message.Message):
     __slots__ = ("serial", "name")
@@ -1149,7 +1150,7 @@ class AuthState(_message.Message):
     version: int
     kept_owners: _containers.RepeatedScalarFieldContainer[int]
     removed_users: _containers.RepeatedCompositeFieldContainer[User]
-    def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ..., removed_users: _Optional[_Iterable[_Union[User, _Mapping]]] = ...) -> None: ...
+    def __init__(self, enabled: _Optional[bool] = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ..., removed_users: _Optional[_Iterable[_Union[User, _Mapping]]] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "changes", "backup_header", "await_job", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
@@ -1201,7 +1202,7 @@ class Query(_message.Message):
     asked_at: int
     any_replica: bool
     origin: str
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJob, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: bool = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJob, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: _Optional[bool] = ..., origin: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ("key", "revision", "rejects_hidden")
@@ -1211,7 +1212,7 @@ class Get(_message.Message):
     key: bytes
     revision: int
     rejects_hidden: bool
-    def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ..., rejects_hidden: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ..., rejects_hidden: _Optional[bool] = ...) -> None: ...
 
 class Range(_message.Message):
     __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden", "readable_bounds", "allows_short_page", "ignores_locks")
@@ -1243,7 +1244,7 @@ class Range(_message.Message):
     readable_bounds: _containers.RepeatedScalarFieldContainer[bytes]
     allows_short_page: bool
     ignores_locks: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ..., readable_bounds: _Optional[_Iterable[bytes]] = ..., allows_short_page: bool = ..., ignores_locks: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., count_only: _Optional[bool] = ..., with_total: _Optional[bool] = ..., etcd_layout: _Optional[bool] = ..., includes_compacted: _Optional[bool] = ..., rejects_hidden: _Optional[bool] = ..., readable_bounds: _Optional[_Iterable[bytes]] = ..., allows_short_page: _Optional[bool] = ..., ignores_locks: _Optional[bool] = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
     __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision", "started_until_us")
@@ -1265,7 +1266,7 @@ class HistoryQuery(_message.Message):
     transactions_only: bool
     until_revision: int
     started_until_us: int
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., cursor: _Optional[bytes] = ..., after_revision: _Optional[int] = ..., keys_only: bool = ..., transactions_only: bool = ..., until_revision: _Optional[int] = ..., started_until_us: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., cursor: _Optional[bytes] = ..., after_revision: _Optional[int] = ..., keys_only: _Optional[bool] = ..., transactions_only: _Optional[bool] = ..., until_revision: _Optional[int] = ..., started_until_us: _Optional[int] = ...) -> None: ...
 
 class TimeQuery(_message.Message):
     __slots__ = ("key", "range_end", "time_us", "now_us")
@@ -1321,7 +1322,7 @@ class Reserve(_message.Message):
     activate: bool
     is_renewal: bool
     waited_ms: int
-    def __init__(self, ticket: _Optional[bytes] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., hold_ms: _Optional[int] = ..., activate: bool = ..., is_renewal: bool = ..., waited_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, ticket: _Optional[bytes] = ..., part: _Optional[_Union[TransactionPart, _Mapping]] = ..., hold_ms: _Optional[int] = ..., activate: _Optional[bool] = ..., is_renewal: _Optional[bool] = ..., waited_ms: _Optional[int] = ...) -> None: ...
 
 class TransactionsQuery(_message.Message):
     __slots__ = ()
@@ -1349,7 +1350,7 @@ class ChangesQuery(_message.Message):
     until_revision: int
     cursor: bytes
     await_prepared: bool
-    def __init__(self, after_revision: _Optional[int] = ..., until_revision: _Optional[int] = ..., cursor: _Optional[bytes] = ..., await_prepared: bool = ...) -> None: ...
+    def __init__(self, after_revision: _Optional[int] = ..., until_revision: _Optional[int] = ..., cursor: _Optional[bytes] = ..., await_prepared: _Optional[bool] = ...) -> None: ...
 
 class ChangesResult(_message.Message):
     __slots__ = ("page", "cursor", "revision", "log_time", "now_us", "ttl_renewed_at")
@@ -1464,7 +1465,7 @@ class DeleteResult(_message.Message):
     revision: int
     deleted: bool
     previous: Item
-    def __init__(self, revision: _Optional[int] = ..., deleted: bool = ..., previous: _Optional[_Union[Item, _Mapping]] = ...) -> None: ...
+    def __init__(self, revision: _Optional[int] = ..., deleted: _Optional[bool] = ..., previous: _Optional[_Union[Item, _Mapping]] = ...) -> None: ...
 
 class DeleteRangeResult(_message.Message):
     __slots__ = ("revision", "deleted", "previous", "next_key")
@@ -1494,7 +1495,7 @@ class TxnResult(_message.Message):
     revision: int
     succeeded: bool
     results: _containers.RepeatedCompositeFieldContainer[Result]
-    def __init__(self, revision: _Optional[int] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ...) -> None: ...
+    def __init__(self, revision: _Optional[int] = ..., succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ...) -> None: ...
 
 class CompactResult(_message.Message):
     __slots__ = ("revision", "compacted_revision")
@@ -1538,7 +1539,7 @@ class LeaseRevokeResult(_message.Message):
     revision: int
     deleted: int
     ending: bool
-    def __init__(self, revision: _Optional[int] = ..., deleted: _Optional[int] = ..., ending: bool = ...) -> None: ...
+    def __init__(self, revision: _Optional[int] = ..., deleted: _Optional[int] = ..., ending: _Optional[bool] = ...) -> None: ...
 
 class LeaseKeepAliveResult(_message.Message):
     __slots__ = ("ttl_ms",)
@@ -1560,7 +1561,7 @@ class LeaseInfo(_message.Message):
     keys: int
     ending: bool
     private: bool
-    def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[int] = ..., ending: bool = ..., private: bool = ...) -> None: ...
+    def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[int] = ..., ending: _Optional[bool] = ..., private: _Optional[bool] = ...) -> None: ...
 
 class LeaseResult(_message.Message):
     __slots__ = ("lease", "keys", "next_key")
@@ -1580,7 +1581,7 @@ class LeasesResult(_message.Message):
     leases: _containers.RepeatedCompositeFieldContainer[LeaseInfo]
     more: bool
     owned_keys: int
-    def __init__(self, leases: _Optional[_Iterable[_Union[LeaseInfo, _Mapping]]] = ..., more: bool = ..., owned_keys: _Optional[int] = ...) -> None: ...
+    def __init__(self, leases: _Optional[_Iterable[_Union[LeaseInfo, _Mapping]]] = ..., more: _Optional[bool] = ..., owned_keys: _Optional[int] = ...) -> None: ...
 
 class DecideResult(_message.Message):
     __slots__ = ("outcome", "revision")
@@ -1734,7 +1735,7 @@ class UsersResult(_message.Message):
     users: _containers.RepeatedCompositeFieldContainer[User]
     roles: _containers.RepeatedCompositeFieldContainer[Role]
     revoked_certificates: _containers.RepeatedCompositeFieldContainer[RevokedCertificate]
-    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., revoked_certificates: _Optional[_Iterable[_Union[RevokedCertificate, _Mapping]]] = ...) -> None: ...
+    def __init__(self, enabled: _Optional[bool] = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., revoked_certificates: _Optional[_Iterable[_Union[RevokedCertificate, _Mapping]]] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "message", "leader", "oldest_revision", "retry_after_ms", "log_time", "has_yielded", "rule", "fence")
@@ -1756,4 +1757,4 @@ class Error(_message.Message):
     has_yielded: bool
     rule: str
     fence: Fence
-    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., leader: _Optional[str] = ..., oldest_revision: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., log_time: _Optional[int] = ..., has_yielded: bool = ..., rule: _Optional[str] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
+    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., leader: _Optional[str] = ..., oldest_revision: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., log_time: _Optional[int] = ..., has_yielded: _Optional[bool] = ..., rule: _Optional[str] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...

@@ -2,7 +2,8 @@ from kvorum_proto import command_pb2 as _command_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -30,7 +31,7 @@ class Proposal(_message.Message):
     commands: bytes
     urgent: bool
     deadlines: _containers.RepeatedScalarFieldContainer[float]
-    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., commands: _Optional[bytes] = ..., urgent: bool = ..., deadlines: _Optional[_Iterable[float]] = ...) -> None: ...
+    def __init__(self, group: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., commands: _Optional[bytes] = ..., urgent: _Optional[bool] = ..., deadlines: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class Inquiry(_message.Message):
     __slots__ = ("group", "ids", "queries")
@@ -226,7 +227,7 @@ class WatchCreate(_message.Message):
     without_deletes: bool
     origin: str
     includes_compacted: bool
-    def __init__(self, watch: _Optional[int] = ..., group: _Optional[int] = ..., key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., previous: bool = ..., without_puts: bool = ..., without_deletes: bool = ..., origin: _Optional[str] = ..., includes_compacted: bool = ...) -> None: ...
+    def __init__(self, watch: _Optional[int] = ..., group: _Optional[int] = ..., key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., previous: _Optional[bool] = ..., without_puts: _Optional[bool] = ..., without_deletes: _Optional[bool] = ..., origin: _Optional[str] = ..., includes_compacted: _Optional[bool] = ...) -> None: ...
 
 class WatchedFrame(_message.Message):
     __slots__ = ("hello", "events", "progress", "ended")

@@ -2,7 +2,8 @@ from kvorum_proto import backup_pb2 as _backup_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -63,7 +64,7 @@ class PeerHello(_message.Message):
     accepts_plaintext: bool
     committed: _containers.RepeatedCompositeFieldContainer[CommittedEntry]
     restored: bool
-    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: bool = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: bool = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: bool = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., restored: bool = ...) -> None: ...
+    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: _Optional[bool] = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: _Optional[bool] = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: _Optional[bool] = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: _Optional[bool] = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., restored: _Optional[bool] = ...) -> None: ...
 
 class CommittedEntry(_message.Message):
     __slots__ = ("group", "index", "term", "stamp")
@@ -130,7 +131,7 @@ class PendingRestore(_message.Message):
     ends: _containers.RepeatedCompositeFieldContainer[CommittedEntry]
     is_complete: bool
     old_directory: str
-    def __init__(self, bootstrap: _Optional[_Union[Bootstrap, _Mapping]] = ..., ends: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., is_complete: bool = ..., old_directory: _Optional[str] = ...) -> None: ...
+    def __init__(self, bootstrap: _Optional[_Union[Bootstrap, _Mapping]] = ..., ends: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., is_complete: _Optional[bool] = ..., old_directory: _Optional[str] = ...) -> None: ...
 
 class InitialMember(_message.Message):
     __slots__ = ("identity", "name", "address", "zone", "weight")
@@ -274,7 +275,7 @@ class PreVoteRequest(_message.Message):
     last_term: int
     connection_lost: bool
     commit: int
-    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., connection_lost: bool = ..., commit: _Optional[int] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., connection_lost: _Optional[bool] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class PreVoteResponse(_message.Message):
     __slots__ = ("term", "granted")
@@ -282,7 +283,7 @@ class PreVoteResponse(_message.Message):
     GRANTED_FIELD_NUMBER: _ClassVar[int]
     term: int
     granted: bool
-    def __init__(self, term: _Optional[int] = ..., granted: bool = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., granted: _Optional[bool] = ...) -> None: ...
 
 class VoteRequest(_message.Message):
     __slots__ = ("term", "last_index", "last_term", "transfer", "connection_lost", "commit")
@@ -298,7 +299,7 @@ class VoteRequest(_message.Message):
     transfer: bool
     connection_lost: bool
     commit: int
-    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: bool = ..., connection_lost: bool = ..., commit: _Optional[int] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., transfer: _Optional[bool] = ..., connection_lost: _Optional[bool] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class VoteResponse(_message.Message):
     __slots__ = ("term", "granted", "last_index", "last_term")
@@ -310,7 +311,7 @@ class VoteResponse(_message.Message):
     granted: bool
     last_index: int
     last_term: int
-    def __init__(self, term: _Optional[int] = ..., granted: bool = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., granted: _Optional[bool] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ...) -> None: ...
 
 class LogRequest(_message.Message):
     __slots__ = ("term", "last_index", "last_term")
@@ -364,7 +365,7 @@ class AppendResponse(_message.Message):
     refused_index: int
     hint_index: int
     hint_term: int
-    def __init__(self, term: _Optional[int] = ..., accepted: bool = ..., matched_index: _Optional[int] = ..., refused_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., accepted: _Optional[bool] = ..., matched_index: _Optional[int] = ..., refused_index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ...) -> None: ...
 
 class HeartbeatRequests(_message.Message):
     __slots__ = ("group", "source_replica", "target_replica", "term", "commit", "round_boot", "round_counter", "echo", "disk_full", "log_time")
@@ -446,7 +447,7 @@ class FitnessReport(_message.Message):
     lacks_accounts: bool
     links: _containers.RepeatedScalarFieldContainer[int]
     valid_ms: int
-    def __init__(self, sync_ms: _Optional[int] = ..., is_slow: bool = ..., lacks_accounts: bool = ..., links: _Optional[_Iterable[int]] = ..., valid_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, sync_ms: _Optional[int] = ..., is_slow: _Optional[bool] = ..., lacks_accounts: _Optional[bool] = ..., links: _Optional[_Iterable[int]] = ..., valid_ms: _Optional[int] = ...) -> None: ...
 
 class ReadIndexResponse(_message.Message):
     __slots__ = ("term", "boot", "counter", "index")
@@ -510,7 +511,7 @@ class SnapshotChunk(_message.Message):
     rows: _containers.RepeatedCompositeFieldContainer[Row]
     checksum: int
     last: bool
-    def __init__(self, term: _Optional[int] = ..., transfer: _Optional[int] = ..., number: _Optional[int] = ..., meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., checksum: _Optional[int] = ..., last: bool = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., transfer: _Optional[int] = ..., number: _Optional[int] = ..., meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., checksum: _Optional[int] = ..., last: _Optional[bool] = ...) -> None: ...
 
 class SnapshotResponse(_message.Message):
     __slots__ = ("term", "transfer", "next_number", "refused")
@@ -522,7 +523,7 @@ class SnapshotResponse(_message.Message):
     transfer: int
     next_number: int
     refused: bool
-    def __init__(self, term: _Optional[int] = ..., transfer: _Optional[int] = ..., next_number: _Optional[int] = ..., refused: bool = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., transfer: _Optional[int] = ..., next_number: _Optional[int] = ..., refused: _Optional[bool] = ...) -> None: ...
 
 class GroupCall(_message.Message):
     __slots__ = ("number", "commands")
@@ -586,4 +587,4 @@ class RelayedCall(_message.Message):
     user: str
     serial: str
     token: str
-    def __init__(self, cluster_id: _Optional[bytes] = ..., method: _Optional[str] = ..., origin: _Optional[str] = ..., encrypted: bool = ..., user: _Optional[str] = ..., serial: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[bytes] = ..., method: _Optional[str] = ..., origin: _Optional[str] = ..., encrypted: _Optional[bool] = ..., user: _Optional[str] = ..., serial: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...

@@ -3,7 +3,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -35,7 +36,7 @@ class ScanRequest(_message.Message):
     keys_only: bool
     revision: int
     max_staleness_ms: int
-    def __init__(self, prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., revision: _Optional[int] = ..., max_staleness_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., reverse: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., revision: _Optional[int] = ..., max_staleness_ms: _Optional[int] = ...) -> None: ...
 
 class Items(_message.Message):
     __slots__ = ("items",)
@@ -68,7 +69,7 @@ class WatchRequest(_message.Message):
     resume: _containers.ScalarMap[int, int]
     present: bool
     previous: bool
-    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., resume: _Optional[_Mapping[int, int]] = ..., present: bool = ..., previous: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., resume: _Optional[_Mapping[int, int]] = ..., present: _Optional[bool] = ..., previous: _Optional[bool] = ...) -> None: ...
 
 class Changes(_message.Message):
     __slots__ = ("changes", "resume")
@@ -117,7 +118,7 @@ class PutRequest(_message.Message):
     ttl_ms: int
     previous: bool
     request_id: str
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., previous: bool = ..., request_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., previous: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
     __slots__ = ("key", "previous", "request_id")
@@ -127,7 +128,7 @@ class DeleteRequest(_message.Message):
     key: bytes
     previous: bool
     request_id: str
-    def __init__(self, key: _Optional[bytes] = ..., previous: bool = ..., request_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., previous: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
     __slots__ = ("key", "by", "minimum", "maximum", "request_id")
@@ -157,7 +158,7 @@ class CompareAndSetRequest(_message.Message):
     expected_revision: int
     request_id: str
     keep_ttl: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expected_value: _Optional[bytes] = ..., expected_revision: _Optional[int] = ..., request_id: _Optional[str] = ..., keep_ttl: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expected_value: _Optional[bytes] = ..., expected_revision: _Optional[int] = ..., request_id: _Optional[str] = ..., keep_ttl: _Optional[bool] = ...) -> None: ...
 
 class CompareAndSetResult(_message.Message):
     __slots__ = ("succeeded", "revision", "current")
@@ -167,7 +168,7 @@ class CompareAndSetResult(_message.Message):
     succeeded: bool
     revision: int
     current: _command_pb2.Item
-    def __init__(self, succeeded: bool = ..., revision: _Optional[int] = ..., current: _Optional[_Union[_command_pb2.Item, _Mapping]] = ...) -> None: ...
+    def __init__(self, succeeded: _Optional[bool] = ..., revision: _Optional[int] = ..., current: _Optional[_Union[_command_pb2.Item, _Mapping]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
     __slots__ = ("compares", "success", "failure", "request_id")

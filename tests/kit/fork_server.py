@@ -25,12 +25,14 @@ NODE_MODULES = (SERVER, "kvorum_server.node", "kvorum_server.node.node", "uvloop
 CLI_MODULES = (KVORUM, "kvorum", "kvorum_cli.commands.cluster", "kvorum_cli.commands.member")
 WAIT_TIMEOUT_SECONDS = 90.0
 SYS_PIDFD_OPEN = 434
+NODE_PYTHON = os.environ.get("NODE_PYTHON", sys.executable)
+"""The interpreter of nodes. ``make newest`` sets it, because its own cannot run the server."""
 
 
 class Forked:
     """A forked process, with the subset of ``subprocess.Popen`` that tests use."""
 
-    def __init__(self, fork_server: "ForkServer", pid: int) -> None:
+    def __init__(self, fork_server: ForkServer, pid: int) -> None:
         self.pid = pid
         self.returncode: int | None = None
         self._server = fork_server
@@ -83,7 +85,7 @@ class ForkServer:
         environment = {"PYTHONPATH": os.pathsep.join(paths), "GRPC_VERBOSITY": "NONE"}
         self._lock = threading.Lock()
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.kit.fork_server", *imports],
+            [NODE_PYTHON, "-m", "tests.kit.fork_server", *imports],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -96,7 +98,7 @@ class ForkServer:
         self._resources.close()
         self._process.communicate()
 
-    def of_release(self, modules: Path | None) -> "ForkServer":
+    def of_release(self, modules: Path | None) -> ForkServer:
         """Return the fork server of the release in `modules`, or this one for None."""
         if modules is None:
             return self

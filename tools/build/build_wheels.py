@@ -1,8 +1,7 @@
-"""``make wheels``: build and test a compiled wheel for each supported Python version.
+"""``make wheels``: build and test a compiled wheel.
 
-Each wheel is built by its own interpreter and gets the oldest platform tag that its symbols allow.
-It is then installed into a new environment, where it must run a node. If an interpreter is missing,
-the script reports it at the end and exits with 1.
+The wheel gets the oldest platform tag that its symbols allow. It is then installed into a new
+environment, where it must run a node.
 """
 
 import os
@@ -17,9 +16,6 @@ ROOT = Path(__file__).resolve().parents[2]
 DIST = ROOT / "dist"
 PORTS = range(21_000, 32_000)
 """Below the range of ephemeral ports."""
-VERSIONS = ("3.11", "3.12", "3.13", "3.14")
-MANAGED = (".pyenv/versions", ".local/share/uv/python")
-HAS_VENV = "import ensurepip, sys, venv; print(*sys.version_info[:2], sep='.')"
 IS_COMPILED = "from kvorum_server.compilation import is_compiled; assert is_compiled()"
 ENVIRONMENT = {
     name: value
@@ -40,23 +36,6 @@ def run(*command: str | Path, **variables: str) -> str:
     ).stdout
 
 
-def find_python(version: str) -> str | None:
-    """Return an interpreter of `version` with venv support, from PATH, pyenv or uv."""
-    program = f"python{version}"
-    installed = [
-        path for location in MANAGED for path in Path.home().glob(f"{location}/*/bin/{program}")
-    ]
-    for candidate in (program, "python3", sys.executable, *map(str, installed)):
-        command = [candidate, "-c", HAS_VENV]
-        try:
-            done = subprocess.run(command, capture_output=True, text=True, check=False)
-        except FileNotFoundError:
-            continue
-        if done.stdout.strip() == version:
-            return candidate
-    return None
-
-
 def is_free(port: int) -> bool:
     """Return whether a local port is unused."""
     with socket.socket() as unused:
@@ -67,9 +46,9 @@ def is_free(port: int) -> bool:
     return True
 
 
-def build(python: str, directory: Path) -> Path:
-    """Build the wheel for one interpreter into dist/."""
-    run(python, "-m", "venv", directory / "build")
+def build(directory: Path) -> Path:
+    """Build the wheel into dist/."""
+    run(sys.executable, "-m", "venv", directory / "build")
     built = directory / "wheel"
     pip = (directory / "build/bin/python", "-m", "pip", "--quiet")
     run(*pip, "wheel", "--no-deps", "--wheel-dir", built, ROOT, KVORUM_COMPILE="required")
@@ -84,9 +63,9 @@ def build(python: str, directory: Path) -> Path:
     return Path(shutil.copy(wheel, DIST))
 
 
-def smoke_test(python: str, wheel: Path, directory: Path) -> None:
+def smoke_test(wheel: Path, directory: Path) -> None:
     """Install the wheel into a new environment, start a node, and write and read a key."""
-    run(python, "-m", "venv", directory / "try")
+    run(sys.executable, "-m", "venv", directory / "try")
     programs = directory / "try/bin"
     run(programs / "python", "-m", "pip", "--quiet", "install", f"{wheel}[server]")
     run(programs / "python", "-c", IS_COMPILED)
@@ -112,21 +91,13 @@ def smoke_test(python: str, wheel: Path, directory: Path) -> None:
 
 
 def main() -> None:
-    """Build all possible wheels and report the missing interpreters."""
+    """Build the wheel and test it."""
     DIST.mkdir(exist_ok=True)
-    missing = []
-    for version in VERSIONS:
-        python = find_python(version)
-        if python is None:
-            missing.append(version)
-            continue
-        print(f"Python {version}: compiling takes a few minutes ...", flush=True)
-        with tempfile.TemporaryDirectory(prefix="kvorum-wheels-") as directory:
-            wheel = build(python, Path(directory))
-            smoke_test(python, wheel, Path(directory))
-        print(f"Python {version}: a node ran from {wheel.relative_to(ROOT)}", flush=True)
-    if missing:
-        sys.exit(f"No wheel for Python {', '.join(missing)}: this machine has no such interpreter.")
+    print("Compiling takes a few minutes ...", flush=True)
+    with tempfile.TemporaryDirectory(prefix="kvorum-wheels-") as directory:
+        wheel = build(Path(directory))
+        smoke_test(wheel, Path(directory))
+    print(f"A node ran from {wheel.relative_to(ROOT)}")
 
 
 if __name__ == "__main__":

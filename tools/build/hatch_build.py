@@ -40,7 +40,7 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
             if not _is_wanted():
                 return []
             _try_compiler()
-        except (CannotCompile, OSError):
+        except CannotCompile, OSError:
             return []  # initialize() reports the reason
         pins = Path(self.root, "requirements/dev.txt").read_text(encoding="utf-8").splitlines()
         return [pin for pin in pins if pin.partition("==")[0] in TOOLS]

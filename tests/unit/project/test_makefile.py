@@ -9,6 +9,7 @@ import pytest
 
 MAKEFILE = Path(__file__).resolve().parents[3] / "Makefile"
 INPUTS = (
+    ".python-version",
     "pyproject.toml",
     "requirements/dev.txt",
     "client/kvorum/_version.py",

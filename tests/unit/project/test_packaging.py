@@ -107,7 +107,7 @@ def test_metadata_has_version_license_and_python_requirement(metadata: Message) 
     assert metadata["Version"] == version[1]
     assert metadata["License-Expression"] == "Apache-2.0"
     assert metadata["License-File"] == "LICENSE"
-    assert metadata["Requires-Python"] == ">=3.11"
+    assert metadata["Requires-Python"] == ">=3.14"
 
 
 def test_server_dependencies_are_in_extra(metadata: Message) -> None:
