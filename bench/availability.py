@@ -160,7 +160,7 @@ async def _kill_and_restart_leader(
     users: Sequence[str],
     stack: contextlib.AsyncExitStack,
 ) -> dict[str, float]:
-    def ask(crowd: "subprocess.Popen[bytes]", method: str) -> int:
+    def ask(crowd: subprocess.Popen[bytes], method: str) -> int:
         assert crowd.stdin is not None
         assert crowd.stdout is not None
         crowd.stdin.write(f"{method}\n".encode())

@@ -188,7 +188,7 @@ async def _send(row: str, address: str) -> tuple[float, int]:
     async def fails(call: Call) -> bool:
         try:
             await call()
-        except (grpc.aio.AioRpcError, aiohttp.ClientError):
+        except grpc.aio.AioRpcError, aiohttp.ClientError:
             return True
         return False
 

@@ -12,11 +12,11 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import cycle, islice
-from typing import Any, TypeAlias
+from typing import Any
 
 from kvorum_cli.commands.closed_loop import Call
 
-Client: TypeAlias = Any
+type Client = Any
 """An ``aetcd.Client``."""
 TIMEOUT_SECONDS = 30
 LOCK_TTL_SECONDS = 60

@@ -15,6 +15,6 @@ def _request(address: str, method: str, body: dict[str, str]) -> dict[str, Any] 
     try:
         with urllib.request.urlopen(f"http://{address}/v3/{method}", data, timeout=2) as response:
             found: dict[str, Any] = json.load(response)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return found

@@ -50,7 +50,7 @@ class Connection(Protocol):
     async def close(self) -> None:
         """Close the connection."""
 
-    async def lockers(self, names: Sequence[str], /) -> "list[Call]":
+    async def lockers(self, names: Sequence[str], /) -> list[Call]:
         """Return one function per lock in `names`, which acquires and releases it."""
 
     def watching(
@@ -83,7 +83,7 @@ class Job:
         return json.dumps(dataclasses.asdict(self)).encode() + b"\n"
 
     @classmethod
-    def of(cls, line: str | bytes) -> "Job":
+    def of(cls, line: str | bytes) -> Job:
         """Decode a job from a line of JSON."""
         return cls(**json.loads(line))
 
@@ -114,7 +114,7 @@ class Measurement:
         return json.dumps(dataclasses.asdict(self)).encode() + b"\n"
 
     @classmethod
-    def of(cls, line: str | bytes) -> "Measurement":
+    def of(cls, line: str | bytes) -> Measurement:
         """Decode a measurement from a line of JSON."""
         return cls(**json.loads(line))
 
@@ -150,7 +150,7 @@ class Costs:
     written_bytes: int
 
     @classmethod
-    def until_now(cls, servers: Sequence[int]) -> "Costs":
+    def until_now(cls, servers: Sequence[int]) -> Costs:
         """Read the clock and the CPU and disk counters. Subtract two readings to get a cost."""
         return cls(
             time.perf_counter(),
@@ -159,7 +159,7 @@ class Costs:
             sum(map(written_bytes, servers)),
         )
 
-    def __sub__(self, earlier: "Costs") -> "Costs":
+    def __sub__(self, earlier: Costs) -> Costs:
         return Costs(
             self.seconds - earlier.seconds,
             self.servers_seconds - earlier.servers_seconds,

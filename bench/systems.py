@@ -159,7 +159,7 @@ class Testbed:
         self.clients = [ClientProcess(system) for system in systems]
         self._started: list[ClientProcess] = []
 
-    async def __aenter__(self) -> "Testbed":
+    async def __aenter__(self) -> Testbed:
         try:
             for system, client in zip(self.systems, self.clients, strict=True):
                 await system.start()

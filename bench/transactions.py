@@ -113,7 +113,7 @@ async def _round(
     before, own = sum(map(cpu_seconds, system.processes)), cpu_seconds(os.getpid())
     started = time.monotonic()
     generators = [random.Random(random.random()) for _ in clients]
-    await asyncio.gather(*map(work, clients, generators))
+    await asyncio.gather(*map(work, clients, generators, strict=True))
     elapsed = time.monotonic() - started
     count = len(case.latencies_ms) - count_before
     case.per_second.append(count / elapsed)

@@ -39,7 +39,7 @@ class Workers:
         for process in self._processes:
             self._receive(process)
 
-    def _start(self, stack: ExitStack, number: int) -> "subprocess.Popen[str]":
+    def _start(self, stack: ExitStack, number: int) -> subprocess.Popen[str]:
         arguments = (self._module, self._servers.endpoints, str(number))
         process = subprocess.Popen(
             [sys.executable, "-m", "bench.blocking.worker", *arguments],
@@ -53,7 +53,7 @@ class Workers:
         stack.callback(process.kill)
         return process
 
-    def _receive(self, process: "subprocess.Popen[str]") -> Any:
+    def _receive(self, process: subprocess.Popen[str]) -> Any:
         assert process.stdout is not None
         line = process.stdout.readline()
         assert line, f"a worker of {self._module} exited; see its error above"

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import os
 from collections.abc import Awaitable, Callable
-from typing import TypeVar, cast
+from typing import cast
 
 import click
 
@@ -29,11 +29,8 @@ from kvorum_cli.settings import (
     tls_paths,
 )
 
-T = TypeVar("T")
-C = TypeVar("C", bound=KeyClient)
 
-
-def call(
+def call[T](
     operation: Callable[[kvorum.AsyncClient], Awaitable[T]],
     about: str = "",
     *,
@@ -48,12 +45,12 @@ def call(
     return _call(kvorum.AsyncClient, operation, about, endpoints, tls)
 
 
-def call_on_keys(operation: Callable[[KeyClient], Awaitable[T]], about: str = "") -> T:
+def call_on_keys[T](operation: Callable[[KeyClient], Awaitable[T]], about: str = "") -> T:
     """Like `call`, but without importing the client's other features."""
     return _call(KeyClient, operation, about, "", None)
 
 
-def _call(
+def _call[C: KeyClient, T](
     kind: type[C],
     operation: Callable[[C], Awaitable[T]],
     about: str,
@@ -85,7 +82,9 @@ def open_client(
     return _open(kvorum.AsyncClient, chosen, endpoints, tls)
 
 
-def _open(kind: type[C], chosen: Settings, endpoints: str, tls: TLS | bool | None) -> C:
+def _open[C: KeyClient](
+    kind: type[C], chosen: Settings, endpoints: str, tls: TLS | bool | None
+) -> C:
     user, password, password_file = login_of(chosen)
     if tls is None:
         paths = tls_paths(chosen)

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -50,7 +49,7 @@ _HOST_NAME = re.compile(
     r"(\*\.)?([A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?\.)*[A-Za-z0-9_-]{1,63}"
 )
 
-SigningKey: TypeAlias = (
+SigningKey = (
     ec.EllipticCurvePrivateKey
     | rsa.RSAPrivateKey
     | ed25519.Ed25519PrivateKey
@@ -385,7 +384,7 @@ def _authority(directory: Path, now: datetime) -> _Authority:
         raise Stop(
             Exit.REFUSED, f"{key_path} is password-protected: use an unencrypted copy"
         ) from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise Stop(Exit.REFUSED, f"{key_path} contains no PEM key") from None
     if not isinstance(key, SigningKey):
         raise Stop(Exit.REFUSED, f"{key_path} contains a key that cannot sign certificates")

@@ -230,9 +230,9 @@ def run(arguments: Sequence[str]) -> int:
         return _end(Exit.USAGE, usage_line(error))
     except click.ClickException as error:
         return _end(Exit.USAGE, error.format_message())
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return _end(Exit.INTERRUPTED, "interrupted")
-    except (OutputClosed, BrokenPipeError):
+    except OutputClosed, BrokenPipeError:
         discard(sys.stdout)
         return Exit.OUTPUT_CLOSED
     except OSError as error:

@@ -8,14 +8,10 @@ These decorators close the generator instead, which must therefore clean up in a
 import functools
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-class _Cleanup(AbstractContextManager[T, None]):
-    def __init__(self, generator: Generator[T, None, None]) -> None:
+class _Cleanup[T](AbstractContextManager[T, None]):
+    def __init__(self, generator: Generator[T]) -> None:
         self._generator = generator
 
     def __enter__(self) -> T:
@@ -25,8 +21,8 @@ class _Cleanup(AbstractContextManager[T, None]):
         self._generator.close()
 
 
-class _AsyncCleanup(AbstractAsyncContextManager[T, None]):
-    def __init__(self, generator: AsyncGenerator[T, None]) -> None:
+class _AsyncCleanup[T](AbstractAsyncContextManager[T, None]):
+    def __init__(self, generator: AsyncGenerator[T]) -> None:
         self._generator = generator
 
     async def __aenter__(self) -> T:
@@ -36,8 +32,8 @@ class _AsyncCleanup(AbstractAsyncContextManager[T, None]):
         await self._generator.aclose()
 
 
-def cleanup_manager(
-    function: Callable[P, Generator[T, None, None]],
+def cleanup_manager[**P, T](
+    function: Callable[P, Generator[T]],
 ) -> Callable[P, AbstractContextManager[T, None]]:
     @functools.wraps(function)
     def create(*args: P.args, **kwargs: P.kwargs) -> AbstractContextManager[T, None]:
@@ -46,8 +42,8 @@ def cleanup_manager(
     return create
 
 
-def async_cleanup_manager(
-    function: Callable[P, AsyncGenerator[T, None]],
+def async_cleanup_manager[**P, T](
+    function: Callable[P, AsyncGenerator[T]],
 ) -> Callable[P, AbstractAsyncContextManager[T, None]]:
     @functools.wraps(function)
     def create(*args: P.args, **kwargs: P.kwargs) -> AbstractAsyncContextManager[T, None]:

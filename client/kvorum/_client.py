@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from kvorum._cluster.backup import BackupMethods
 from kvorum._cluster.identity import IdentityMethods
 from kvorum._cluster.members import MemberMethods
@@ -18,8 +16,6 @@ from kvorum._typed.client import TypedBase, TypedClient
 from kvorum._typed.values import Codec
 from kvorum._undo.history_methods import HistoryMethods
 from kvorum._undo.revert import RevertMethods
-
-T = TypeVar("T")
 
 
 # None excludes a method from tracing. `Optimistic.update` records the span of `update`, and the
@@ -118,7 +114,7 @@ class AsyncClient(
         assert item.mod_revision == done.revision
     """
 
-    def typed(self, codec: Codec[T]) -> TypedClient[T]:
+    def typed[T](self, codec: Codec[T]) -> TypedClient[T]:
         """Return a client that reads and writes application objects instead of bytes.
 
         Args:

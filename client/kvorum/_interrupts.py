@@ -10,12 +10,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from traceback import walk_tb
 from types import FrameType
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class ResumableMap(Iterator[T]):
+class ResumableMap[T](Iterator[T]):
     """Like `map`, but if `function` raises, the next call retries the same item.
 
     After an interrupt, `map` would skip that item, and a generator would skip all remaining ones.

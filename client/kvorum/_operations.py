@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from operator import index
-from typing import SupportsIndex, TypeAlias, Union
+from typing import SupportsIndex
 
 from kvorum._errors import InvalidRequest, LimitExceeded
 from kvorum._types import Bytes, Duration
@@ -103,7 +103,7 @@ class RecipeKey(bytes):
 
     __slots__ = ()
 
-    def __add__(self, rest: bytes) -> "RecipeKey":  # type: ignore[override]
+    def __add__(self, rest: bytes) -> RecipeKey:  # type: ignore[override]
         return RecipeKey(super().__add__(rest))
 
 
@@ -375,12 +375,12 @@ class Txn:
         otherwise: The operations to run if any condition fails.
     """
 
-    when: Sequence["Compare"] = ()
-    then: Sequence["Operation"] = ()
-    otherwise: Sequence["Operation"] = ()
+    when: Sequence[Compare] = ()
+    then: Sequence[Operation] = ()
+    otherwise: Sequence[Operation] = ()
 
 
-Operation: TypeAlias = Union[Put, Get, Delete, DeleteRange, Scan, Increment, "Txn"]
+Operation = Put | Get | Delete | DeleteRange | Scan | Increment | Txn
 """An operation in a branch of a txn."""
 
 

@@ -235,7 +235,7 @@ def resident_bytes(node: NodeProcess) -> int:
     """Return the resident memory of `node`, or 0 if it has just exited."""
     try:
         return int(Path(f"/proc/{node.pid}/statm").read_text().split()[1]) * PAGE_BYTES
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 

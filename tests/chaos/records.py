@@ -76,7 +76,7 @@ class Record:
         return json.dumps({name: _encode(value) for name, value in fields.items()}) + "\n"
 
     @classmethod
-    def of(cls, line: str) -> "Record":
+    def of(cls, line: str) -> Record:
         """Parse a record from a line of JSON.
 
         >>> record = Record(1, 5, 9, operations.Put(b"key", b"1"), operations.Written(0))

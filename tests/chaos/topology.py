@@ -37,7 +37,7 @@ class NetworkFaults:
     cuts: frozenset[Direction] = frozenset()
     bad: Mapping[Direction, Quality] = field(default_factory=dict)
 
-    def __or__(self, other: "NetworkFaults") -> "NetworkFaults":
+    def __or__(self, other: NetworkFaults) -> NetworkFaults:
         """Combine two sets of faults. If both degrade a link, `other` takes precedence."""
         return NetworkFaults(self.cuts | other.cuts, {**self.bad, **other.bad})
 

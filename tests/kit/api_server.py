@@ -76,7 +76,7 @@ class ApiServer(ServerProcess):
                     await asyncio.sleep(POLL_SECONDS)
 
     @contextlib.asynccontextmanager
-    async def client(self) -> AsyncIterator["ApiClient"]:
+    async def client(self) -> AsyncIterator[ApiClient]:
         """Yield a client with all permissions."""
         async with aiohttp.ClientSession(
             self.url,

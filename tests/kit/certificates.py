@@ -35,7 +35,7 @@ class Authority:
     """
 
     def __init__(
-        self, directory: Path, name: str = "Test CA", parent: "Authority | None" = None
+        self, directory: Path, name: str = "Test CA", parent: Authority | None = None
     ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
@@ -109,7 +109,7 @@ def _begin(
     subject: x509.Name, issuer: Authority, key: ec.EllipticCurvePublicKey, days: int = 90
 ) -> x509.CertificateBuilder:
     now = datetime.datetime.now(datetime.UTC)
-    # From Python 3.13, `ssl.create_default_context` requires key identifiers and `CA_USAGE`.
+    # `ssl.create_default_context` requires key identifiers and `CA_USAGE`.
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer._key.public_key())
     return (
         x509.CertificateBuilder()

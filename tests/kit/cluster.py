@@ -21,7 +21,7 @@ from typing import ClassVar, Self
 from kvorum import TLS, AsyncClient, Client, KvorumError, LeaseNotFound, NodeStatus, Transport
 from kvorum.testing import _ports
 from kvorum_proto.levels import OLDEST_LEVEL
-from tests.kit.fork_server import SERVER, Forked, ForkServer
+from tests.kit.fork_server import NODE_PYTHON, SERVER, Forked, ForkServer
 
 WAIT_TIMEOUT_SECONDS = 30.0
 LONG_TTL = 120.0
@@ -119,7 +119,7 @@ class NodeProcess:
         self._arguments = list(arguments)
         self.modules: Path | None = None
         """The module directory of the release to run, or None for the current code."""
-        self.python = sys.executable
+        self.python = NODE_PYTHON
         """The interpreter, unless there is a fork server."""
         self.variables: dict[str, str] = {}
         """Additional environment variables."""

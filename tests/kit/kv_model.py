@@ -127,7 +127,7 @@ class Model:
         overdue = {name for name, one in leases if one.private and one.deadline <= log_time}
         return {key for key, one in self.states[self.revision].items() if one.lease in overdue}
 
-    def _keep(self, attempt: "Attempt") -> None:
+    def _keep(self, attempt: Attempt) -> None:
         if attempt.changed:
             self.revision = self.next_revision
             self.states[self.revision] = attempt.state

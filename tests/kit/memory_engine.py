@@ -17,7 +17,7 @@ class MemorySnapshot:
     __slots__ = ("__weakref__", "_keys", "_readers", "_rows")
 
     def __init__(
-        self, rows: dict[bytes, bytes], keys: list[bytes], readers: "WeakSet[object]"
+        self, rows: dict[bytes, bytes], keys: list[bytes], readers: WeakSet[object]
     ) -> None:
         self._rows = rows
         self._keys = keys

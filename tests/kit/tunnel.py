@@ -58,7 +58,7 @@ class Balancer:
         self._stop = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
 
-    def __enter__(self) -> "Balancer":
+    def __enter__(self) -> Balancer:
         self._thread.start()
         return self
 

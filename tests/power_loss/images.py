@@ -111,7 +111,7 @@ def _apply(record: Record, content: bytearray) -> None:
 
 @dataclass(eq=False)
 class _Directory:
-    entries: "dict[str, _File | _Directory | None]" = field(default_factory=dict)
+    entries: dict[str, _File | _Directory | None] = field(default_factory=dict)
     """The entries that processes see. None is a removed entry."""
     synced_at: int = 0
     """The position in the trace before which all changes of the entries are durable."""

@@ -24,7 +24,6 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
@@ -49,9 +48,6 @@ from tests.simulator.workers import (
     usable_cores,
     workers,
 )
-
-Task = TypeVar("Task")
-Result = TypeVar("Result")
 
 HISTORIES_PER_TASK = 100
 
@@ -177,7 +173,7 @@ class Campaign:
         self._spread(begin, iter(MUTANTS), take)
         self.searches.sort(key=lambda each: [mutant.name for mutant in MUTANTS].index(each.name))
 
-    def _spread(
+    def _spread[Task, Result](
         self,
         submit: Callable[[Task], Future[Result]],
         tasks: Iterator[Task],

@@ -9,14 +9,12 @@ single-command batches, frequent checkpoints and multi-chunk snapshots common.
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_server.config.options import GIB, KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
-
-Choice = TypeVar("Choice")
 
 MOVES = 0.4
 """The fraction of multi-partition runs in which members join and leave."""
@@ -231,7 +229,7 @@ class Draw:
 
     generator: random.Random
 
-    def sometimes(self, probability: float, present: Choice, absent: Choice) -> Choice:
+    def sometimes[Choice](self, probability: float, present: Choice, absent: Choice) -> Choice:
         """Return `present` with the given probability, otherwise `absent`."""
         return present if self.generator.random() < probability else absent
 

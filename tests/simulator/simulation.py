@@ -44,7 +44,7 @@ EXIT_TIMEOUT = 2 * SECOND
 LAST_OPERATIONS = 5
 """The number of operations that each client must complete after the faults are repaired."""
 
-OPEN: "set[Simulation]" = set()
+OPEN: set[Simulation] = set()
 """The simulations whose processes may still have unfinished coroutines."""
 
 

@@ -228,7 +228,7 @@ def measure_process(pid: int) -> dict[str, float]:
             "descriptors": len(os.listdir(f"/proc/{pid}/fd")),
             "CPU seconds": cpu_seconds(pid),
         }
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return {}
 
 

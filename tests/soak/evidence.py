@@ -6,7 +6,7 @@ Each file has one JSON object per line. Times are nanoseconds on the machine's m
 import json
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Literal, Self, TextIO, TypeVar
+from typing import Literal, Self, TextIO
 
 from tests.chaos import records
 from tests.chaos.records import Record
@@ -64,9 +64,6 @@ class Note:
     text: str = ""
 
 
-Entry = TypeVar("Entry", Sample, Event, Note)
-
-
 class Recorder:
     """Appends entries to the files in `directory`, so that they use no memory."""
 
@@ -117,7 +114,7 @@ def path_of(directory: Path, kind: type) -> Path:
     return directory / f"{kind.__name__.lower()}s.jsonl"
 
 
-def _read(directory: Path, kind: type[Entry]) -> list[Entry]:
+def _read[Entry: (Sample, Event, Note)](directory: Path, kind: type[Entry]) -> list[Entry]:
     path = path_of(directory, kind)
     if not path.exists():
         return []

@@ -121,7 +121,7 @@ class Archiver:
         """An upload that may have succeeded although it was not acknowledged."""
 
     @classmethod
-    async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Archiver":
+    async def connect(cls, client: BackupMethods, store: Store, options: Options) -> Archiver:
         """Check the cluster and the store. Errors are not retried, as a typo may cause them."""
         archive = Archive(store, (await ChangeFeed(client).connect()).hex())
         tail = await in_daemon_thread(lambda: Tail.read(archive))
@@ -165,9 +165,8 @@ class Archiver:
         Warn if that fails or takes more than `FINISH_SECONDS`.
         """
         try:
-            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError instead of TimeoutError
-            # in a task that has been cancelled before.
-            await asyncio.wait_for(self._append_last(), FINISH_SECONDS)
+            async with asyncio.timeout(FINISH_SECONDS):
+                await self._append_last()
         except (KvorumError, TimeoutError) as error:
             reason = str(error) or f"the attempt took more than {FINISH_SECONDS} s"
             self._options.report("warning", f"the last changes may not be saved: {reason}")

@@ -161,7 +161,7 @@ class ChangeFeed:
                         return page.changes[0]
         return None
 
-    async def pages(self, group: int, after: int, until: int) -> AsyncGenerator[ChangePage, None]:
+    async def pages(self, group: int, after: int, until: int) -> AsyncGenerator[ChangePage]:
         """Yield the changes in `(after, until]`, oldest first, or raise `Compacted`."""
         query = Query(changes=ChangesQuery(after_revision=after, until_revision=until))
         has_more = after != until

@@ -51,7 +51,7 @@ class Tail:
     """Whether the `problem` is a missing or corrupt object."""
 
     @classmethod
-    def read(cls, archive: Archive, numbers: list[int] | None = None) -> "Tail":
+    def read(cls, archive: Archive, numbers: list[int] | None = None) -> Tail:
         """Return the tail of the segments `numbers`, by default of all segments in the archive."""
         numbers = numbers or archive.numbers()
         number = max(numbers, default=0) + 1
@@ -66,10 +66,10 @@ class Tail:
             return tail.damaged(f"{archive.location}/{lost} is missing or corrupt")
         return tail
 
-    def damaged(self, damage: str) -> "Tail":
+    def damaged(self, damage: str) -> Tail:
         return Tail(self.number, self.last, damage, is_damaged=True)
 
-    def refreshed(self, archive: Archive) -> "Tail":
+    def refreshed(self, archive: Archive) -> Tail:
         """Return the current tail. Another archiver may have added segments, or a user may have
         deleted some.
         """

@@ -32,12 +32,12 @@ FAILURE_PAUSE_SECONDS = 0.02
 class Samples:
     """The monotonic start and end time of each successful call, and failure counts by name."""
 
-    began_ns: "array[int]" = field(default_factory=lambda: array("q"))
-    ended_ns: "array[int]" = field(default_factory=lambda: array("q"))
+    began_ns: array[int] = field(default_factory=lambda: array("q"))
+    ended_ns: array[int] = field(default_factory=lambda: array("q"))
     failures: Counter[str] = field(default_factory=Counter)
 
     def latencies_ns(self) -> Iterator[int]:
-        return map(int.__sub__, self.ended_ns, self.began_ns)
+        return map(int.__sub__, self.ended_ns, self.began_ns, strict=True)
 
 
 def prepared_calls(

@@ -64,7 +64,7 @@ def add(name: str, number: int, striped: bool, holding: list[Fence] | None) -> N
         try:
             return await chosen.get()
         # The addition succeeded. Reporting a failure would make the caller add again.
-        except (DeadlineExceeded, Unavailable):
+        except DeadlineExceeded, Unavailable:
             return None
 
     total = call(run, name)

@@ -130,7 +130,7 @@ class JsonStream:
                 is_short = len(self._text) - self._position < VALUE_CHARACTERS_MAX
                 if not (is_short and self._read_more()):
                     raise self._syntax_error(error) from None
-            except (RecursionError, ValueError):
+            except RecursionError, ValueError:
                 raise InputError(
                     self.line, "the JSON is nested too deeply or has a number that is too long"
                 ) from None

@@ -149,6 +149,6 @@ def whoami(process: int | None = None) -> str:
     """Return ``user@host, process PID``, by default for this process."""
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # in a container, the UID may have no user name
+    except KeyError, OSError:  # in a container, the UID may have no user name
         user = str(os.getuid())
     return f"{user}@{socket.gethostname()}, process {process or os.getpid()}"

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import datetime
-from typing import TypeVar, get_args
+from typing import get_args
 
 import click
 
@@ -50,8 +50,6 @@ from kvorum_cli.views.output import (
 )
 from kvorum_cli.views.table import console, print_renderables, table_of
 from kvorum_proto.text.quoting import as_typed
-
-T = TypeVar("T")
 
 SHOWN_VALUE_BYTES = 60
 CHECK_NAME = "check the name with 'kvorum queue list'"
@@ -364,7 +362,7 @@ def _stoppages(counts: QueueCounts) -> list[str]:
 
 
 def _list_jobs(name: str, state: JobState | None, limit: int) -> None:
-    def read(convert: Callable[[JobInfo], T]) -> tuple[list[T], bool, QueueCounts]:
+    def read[T](convert: Callable[[JobInfo], T]) -> tuple[list[T], bool, QueueCounts]:
         async def run(client: AsyncClient) -> tuple[list[T], bool, QueueCounts]:
             source = client.queue(name_of(name))
             # One more job shows whether the list continues.

@@ -60,7 +60,7 @@ class StartPosition(Number):
             places = json.loads(value)
         except (ValueError, RecursionError) as error:
             self.fail(f"{value!r} is not JSON: {error}", parameter, context)
-        if not places or not all(map(_is_valid_position, places, places.values())):
+        if not places or not all(map(_is_valid_position, places, places.values(), strict=True)):
             message = f"{value!r} must map each partition number to a revision"
             self.fail(message, parameter, context)
         return places

@@ -13,13 +13,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import TypeVar
 
 from kvorum import AsyncClient, KvorumError
 from kvorum_cli.settings import ENDPOINTS_VARIABLE, Settings
 from kvorum_proto.net.endpoints import is_loopback
-
-T = TypeVar("T")
 
 
 class ClusterEndpoints:
@@ -78,7 +75,7 @@ class ClusterEndpoints:
                 await self.refresh(client)
 
     @asynccontextmanager
-    async def after(
+    async def after[T](
         self, client: AsyncClient, acquisition: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
         """Enter `acquisition`, refresh the addresses, and yield the lock, leadership or job."""

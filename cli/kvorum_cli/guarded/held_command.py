@@ -23,7 +23,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from types import TracebackType
-from typing import BinaryIO, NamedTuple, Protocol, Self, TypeVar
+from typing import BinaryIO, NamedTuple, Protocol, Self
 
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop, require_unix
 from kvorum_cli.guarded import launcher, watchdog
@@ -92,14 +92,11 @@ class Held(Protocol):
         """The seconds for which the hold is guaranteed to last."""
 
 
-H = TypeVar("H", bound=Held)
-
-
 class FinalStop(Stop):
     """A failure after the user has asked the command to exit, which must not be retried."""
 
 
-async def run_while_held(
+async def run_while_held[H: Held](
     acquisition: AbstractAsyncContextManager[H],
     command: Sequence[str],
     *,

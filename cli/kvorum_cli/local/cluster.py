@@ -437,7 +437,7 @@ class LocalCluster:
     def pid_of(self, name: str) -> int | None:
         try:
             return int(self._pid_file(name).read_text(encoding="ascii"))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def last_log_line(self, name: str) -> str:
@@ -564,7 +564,7 @@ def load_manifest(directory: Path) -> Manifest | None:
         return None
     except OSError as error:
         raise Stop(Exit.REFUSED, f"cannot read {path}: {error.strerror}") from None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise Stop(
             Exit.REFUSED,
             f"{path} is not a valid cluster manifest: restore it, or choose another --data",

@@ -38,7 +38,7 @@ def files_of_user(cluster: Path) -> Files:
 def user_name() -> str:
     try:
         name = getpass.getuser()
-    except (KeyError, OSError):  # in a container, the UID may have no user name
+    except KeyError, OSError:  # in a container, the UID may have no user name
         return ADMIN
     return name if re.fullmatch(r"(?!(n\d+|ca)$)[A-Za-z_][\w.@-]{0,63}", name, re.ASCII) else ADMIN
 

@@ -99,7 +99,7 @@ class StatusPoller:
             return NodeView(node.name, node.address, None, DOWN)
         try:
             status = await self._client.status(node.address, timeout=STATUS_SECONDS)
-        except (Unauthenticated, PermissionDenied):
+        except Unauthenticated, PermissionDenied:
             return NodeView(node.name, node.address, None, RUNNING)
         except KvorumError:
             problem = "not answering" if node.name in self._seen else STARTING

@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -16,7 +16,6 @@ from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.grpc_stream import CONNECTION_LOST_STATUSES, open_channel
 from kvorum_proto.wire.stream import StreamBroken
 
-T = TypeVar("T")
 Metadata = tuple[tuple[str, str], ...]
 
 CHANNEL_OPTIONS = (
@@ -70,7 +69,7 @@ class EtcdConnection:
 
         return await self._with_failover(attempt)
 
-    async def watch(self, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
+    async def watch(self, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any]:
         """Open an etcd Watch stream, send `requests` on it, and yield the responses.
 
         The iteration ends without an error if the stream breaks, or if this connection fails over
@@ -98,7 +97,7 @@ class EtcdConnection:
         finally:
             stream.cancel()
 
-    async def _with_failover(
+    async def _with_failover[T](
         self, attempt: Callable[[grpc.aio.Channel, Metadata], Awaitable[T]]
     ) -> T:
         """Call `attempt`, and retry it on the next endpoint after a temporary failure.

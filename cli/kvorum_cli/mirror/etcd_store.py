@@ -60,7 +60,7 @@ class EtcdStore:
         found = (await self._range(etcd.RangeRequest(key=key, revision=revision))).kvs
         return _entry_of(found[0]) if found else None
 
-    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
+    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState]:
         key, end = range_of(prefix)
         request = etcd.RangeRequest(
             key=key, range_end=end, revision=revisions[1], limit=FIRST_PAGE_KEYS
@@ -81,7 +81,7 @@ class EtcdStore:
             request.limit = max(1, min(fitting, 4 * request.limit, PAGE_KEYS_MAX))
             request.key = page.kvs[-1].key + b"\x00"
 
-    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch, None]:
+    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch]:
         key, end = range_of(prefix)
         last_event = after[1]
         while True:

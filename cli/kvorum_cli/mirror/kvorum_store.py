@@ -73,13 +73,13 @@ class KvorumStore:
             item = await self._client.get(key, revision=revision)
         return KeyState(item.key, item.value, item.lease, item.mod_revision) if item else None
 
-    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
+    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState]:
         with self._translating_errors():
             async with self._watch(prefix, revisions) as watch:
                 async for event in watch.present():
                     yield _entry_of(event)
 
-    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch, None]:
+    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch]:
         with self._translating_errors():
             async with self._watch(prefix, after) as watch:
                 progress_at = time.monotonic()

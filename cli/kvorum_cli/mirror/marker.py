@@ -55,13 +55,13 @@ class Marker(NamedTuple):
         return json.dumps(dict(zip(self._fields[:-1], self, strict=False))).encode()
 
     @classmethod
-    def decode(cls, entry: KeyState | None) -> "Marker":
+    def decode(cls, entry: KeyState | None) -> Marker:
         if entry is None:
             return cls()
         try:
             marker = cls(**json.loads(entry.value or b""), revision=entry.revision)
             marker = marker._replace(own_revisions=tuple(marker.own_revisions))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return cls()
         numbers = marker.source_revision, marker.checked, *marker.own_revisions
         return marker if all(isinstance(number, int) for number in numbers) else cls()
@@ -75,7 +75,7 @@ class Marker(NamedTuple):
             or digest(entry.key) == self.large_key
         )
 
-    def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> "Marker":
+    def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> Marker:
         """Return a copy with a later `checked` revision, and the mirror's newly `written`
         revisions.
         """

@@ -22,7 +22,7 @@ class Scope:
     def __contains__(self, key: bytes) -> bool:
         return key.startswith(self.prefix) and not key.startswith((MARKER_PREFIX, *self.excluded))
 
-    async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
+    async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[KeyState]:
         async with aclosing(store.scan(self.prefix, revisions)) as entries:
             async for entry in entries:
                 if entry.key in self:
@@ -47,7 +47,7 @@ class Pair(NamedTuple):
 
 
 async def pairs(
-    source: AsyncGenerator[KeyState, None], destination: AsyncGenerator[KeyState, None]
+    source: AsyncGenerator[KeyState], destination: AsyncGenerator[KeyState]
 ) -> AsyncIterator[Pair]:
     """Merge two scans that are in key order, and yield a pair for each key in either."""
     async with aclosing(source), aclosing(destination):

@@ -2,12 +2,12 @@
 
 import itertools
 from collections.abc import AsyncGenerator, Sequence
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_proto.wire.tokens import partition_of
 
-Revisions: TypeAlias = dict[int, int]
+type Revisions = dict[int, int]
 """A revision for each partition. Partitions are numbered from 1, and etcd has only one."""
 
 PROGRESS_SECONDS = 0.5
@@ -87,11 +87,11 @@ class Store(Protocol):
         """Return `key` as of `revision` (0 = now), or None if it does not exist."""
         ...
 
-    def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
+    def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState]:
         """Yield the keys with `prefix` as of `revisions`, in key order."""
         ...
 
-    def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch, None]:
+    def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch]:
         """Yield the changes of the keys with `prefix` that are newer than `after`."""
         ...
 

@@ -25,7 +25,7 @@ class ArchivedCluster:
     end_us: int
 
     @classmethod
-    def read(cls, index: Index) -> "ArchivedCluster":
+    def read(cls, index: Index) -> ArchivedCluster:
         runs = [
             ((index.archive.first_readable(numbers) or index.archive.segment(last.number)), last)
             for last, numbers in index.runs()
@@ -41,7 +41,7 @@ class ArchivedCluster:
     def location(self) -> str:
         return self.index.archive.location
 
-    def succeeds(self, other: "ArchivedCluster") -> bool:
+    def succeeds(self, other: ArchivedCluster) -> bool:
         """Return whether this cluster was restored after `other`, and did not start empty.
 
         An archive does not record the origin of a cluster, but a restore raises all revisions.
@@ -49,7 +49,7 @@ class ArchivedCluster:
         first = min(bounds.through for bounds in self.oldest.groups)
         return first > max(revision_max(other.index.newest), RESTORED_REVISION_MIN)
 
-    def replaces(self, other: "ArchivedCluster") -> bool:
+    def replaces(self, other: ArchivedCluster) -> bool:
         """Like `succeeds`, but False for a copy that has run beside `other`."""
         return self.succeeds(other) and self.start_us > other.end_us
 

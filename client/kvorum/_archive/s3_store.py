@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from itertools import product
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import obstore.store
 from obstore.exceptions import AlreadyExistsError, BaseError
@@ -20,7 +20,6 @@ from kvorum._archive.store import EXCLUSIVE_BYTES_MAX, Damaged, StoreFailed
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Config
 
-T = TypeVar("T")
 
 THROTTLED = re.compile(r"status code: (429|50[0234])")
 THROTTLED_SECONDS_MAX = 120
@@ -58,7 +57,7 @@ class S3Store:
         with self._errors():
             self._configure({})
 
-    def _configure(self, config: "S3Config") -> None:
+    def _configure(self, config: S3Config) -> None:
         bucket, _, prefix = self.location.removeprefix("s3://").partition("/")
 
         def client(retries: int, seconds: int) -> obstore.store.S3Store:
@@ -73,7 +72,7 @@ class S3Store:
         self._client = client(retries=4, seconds=15)
         self._throttled_client = client(retries=10_000, seconds=THROTTLED_SECONDS_MAX)
 
-    def _request(self, send: Callable[[obstore.store.S3Store], T]) -> T:
+    def _request[T](self, send: Callable[[obstore.store.S3Store], T]) -> T:
         """Call `send`, and again with many more retries if the store is overloaded."""
         # obstore has one retry policy for all errors, but a mistyped endpoint must fail quickly.
         try:
@@ -176,7 +175,7 @@ def _read_ca_bundle(path: str) -> str:
         certificates = "\n".join(found)
         # obstore's error for an invalid bundle does not name the cause.
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=certificates)
-    except (ssl.SSLError, TypeError, ValueError):  # TypeError: a certificate is not ASCII
+    except ssl.SSLError, TypeError, ValueError:  # TypeError: a certificate is not ASCII
         problem = "it is not a file of PEM certificates"
     except OSError as error:
         problem = error.strerror or str(error)

@@ -18,7 +18,7 @@ class Sequel:
     """The folders that cannot be read, which may hold successors."""
 
     @classmethod
-    def read(cls, index: Index) -> "Sequel":
+    def read(cls, index: Index) -> Sequel:
         source = ArchivedCluster.read(index)
         others, damaged = other_clusters(index.archive)
         return cls(

@@ -8,14 +8,12 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from kvorum._blocking.wrappers import Blocking, Entry, releasing
 from kvorum._errors import ClientClosed
 from kvorum._io.loop_thread import LoopThread
 from kvorum._io.process import INHERITED, current_process
-
-C_co = TypeVar("C_co", bound=AbstractAsyncContextManager[Any], covariant=True)
 
 
 class _Block:
@@ -74,7 +72,7 @@ async def _leave_without_with(
     return await original.__aexit__(*error)
 
 
-def _prepare_exit(twin: "BlockingContext[Any]", block: _Block, *error: Any) -> None:
+def _prepare_exit(twin: BlockingContext[Any], block: _Block, *error: Any) -> None:
     twin._exiting(block.entered)
 
 
@@ -108,7 +106,7 @@ class _Exit:
         return leave
 
 
-class BlockingContext(Blocking[C_co]):
+class BlockingContext[C: AbstractAsyncContextManager[Any]](Blocking[C]):
     """The twin of an async context manager."""
 
     def _state(self) -> Self:
@@ -162,7 +160,7 @@ class BlockingContext(Blocking[C_co]):
         __exit__ = _Exit()
 
 
-class Reopening(BlockingContext[C_co]):
+class Reopening[C: AbstractAsyncContextManager[Any]](BlockingContext[C]):
     """The base class of the twins of views (see `_recipes.view`).
 
     In a forked child, an open view is entered again on first use.

@@ -2,18 +2,16 @@
 
 import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import Concatenate, ParamSpec, TypeVar, cast
+from typing import Concatenate, cast
 
 from kvorum._blocking.wrappers import Method, derive
 from kvorum._core.scan import Paged
 from kvorum._io.loop_thread import LoopCall, LoopThread
 
-A = TypeVar("A")
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A, P, Iterator[T]]:
+def iterating[A, **P, T](
+    method: Callable[Concatenate[A, P], AsyncIterator[T]],
+) -> Method[A, P, Iterator[T]]:
     """Expose a method that returns an async iterator, as one that returns an ordinary iterator."""
     derived: Method[A, P, Iterator[T]] = derive(
         method, lambda self, call: BlockingIterator(call(), self._thread)
@@ -21,7 +19,7 @@ def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A
     return derived
 
 
-class BlockingIterator(Iterator[T]):
+class BlockingIterator[T](Iterator[T]):
     """The blocking wrapper for an async iterator.
 
     A `Paged` iterator, such as a key scan, is fetched one page at a time. Any other iterator is
@@ -80,7 +78,7 @@ class BlockingIterator(Iterator[T]):
                 self._thread.post(pending.abandon)
 
 
-async def _next_page(iterator: AsyncIterator[T]) -> Iterable[T] | None:
+async def _next_page[T](iterator: AsyncIterator[T]) -> Iterable[T] | None:
     if isinstance(iterator, Paged):
         async for page in iterator.pages:
             return cast("Iterable[T]", page)

@@ -32,7 +32,7 @@ from collections.abc import (
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
@@ -67,8 +67,6 @@ from kvorum_proto.runtime.threads import in_daemon_thread
 from kvorum_proto.wire.backup_file import BackupWriter, checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 
-T = TypeVar("T")
-
 STEP_SECONDS_MIN = 15.0
 """The minimum timeout for each step of a backup, such as receiving one chunk.
 
@@ -99,7 +97,7 @@ class _Opened:
     start: BackupStart
 
 
-async def all_of(parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
+async def all_of[T](parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
     """Run `parts` concurrently and return their results. If one fails, cancel the others."""
     tasks = [asyncio.ensure_future(part) for part in parts]
     try:
@@ -221,8 +219,8 @@ async def saving_backup(
 
 
 async def _run_with_restarts(
-    new_backup: Callable[[], "_Backup"], file: BackupFile
-) -> tuple["_Backup", BackupSummary]:
+    new_backup: Callable[[], _Backup], file: BackupFile
+) -> tuple[_Backup, BackupSummary]:
     """Run a backup to `file`. If a node fails, restart the backup if possible, because other nodes
     take over its groups. For example, a node stops if the backup makes it read corrupt data.
     """
@@ -493,7 +491,7 @@ class _Backup:
         try:
             async with contextlib.aclosing(stream):
                 await self._next(stream)
-        except (StreamBroken, StopAsyncIteration, TimeoutError):
+        except StreamBroken, StopAsyncIteration, TimeoutError:
             # The file is valid, so the caller must not discard it.
             LOGGER.warning(
                 "the backup is complete, but %s did not record its time; monitoring reports the "

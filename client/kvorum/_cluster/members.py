@@ -10,7 +10,7 @@ from functools import partial
 
 from kvorum._cluster import status as _status
 from kvorum._core.endpoints import parse_address
-from kvorum._core.results import DONE, MEMBERS, MEMBERSHIP, Decoder, T_co
+from kvorum._core.results import DONE, MEMBERS, MEMBERSHIP, Decoder
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import InvalidRequest, UnknownOutcome
 from kvorum._io.caller import Caller
@@ -488,7 +488,7 @@ async def _member(client: MemberMethods, name: str, timeout: Duration | None) ->
     return present[name]
 
 
-async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: Duration | None) -> T_co:
+async def _query_members[T](caller: Caller, decoder: Decoder[T], timeout: Duration | None) -> T:
     _, timeout = await caller.connect("members", timeout)
     query = Query()
     query.members.SetInParent()

@@ -169,7 +169,7 @@ class UserMethods(KeyValue):
         calls = [caller.start_query(route, query, _OWNED_KEYS, timeout) for route in routes]
         try:
             return sum(await caller.finish_all(calls))
-        except (Unavailable, DeadlineExceeded):
+        except Unavailable, DeadlineExceeded:
             return None  # an outage must not keep a compromised user from being removed
 
     async def add_role(self, name: str, *, timeout: Duration | None = None) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from copy import copy
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from kvorum._core.results import SESSION_OPEN, Decoder, OpenedSession
 from kvorum._core.session import ClientSession, first_sequence
@@ -282,7 +282,7 @@ class CommandCall(Call):
         self.leave_session()
 
 
-Request: TypeAlias = CommandCall | QueryCall
+type Request = CommandCall | QueryCall
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:

@@ -6,7 +6,7 @@ Otherwise the node has violated the protocol, and the client closes the connecti
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvorum._operations import Get, Operation, Txn
 from kvorum._types import (
@@ -25,15 +25,13 @@ from kvorum._types.membership import ExpectedMember, GroupMembers, Member, Membe
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchEvent
 
-T_co = TypeVar("T_co", covariant=True)
-
 
 @dataclass(frozen=True, slots=True)
-class Decoder(Generic[T_co]):
+class Decoder[T]:
     """Converts the result of one kind of request. `arm` is the result's expected oneof field."""
 
     arm: str
-    decode: Callable[[wire.Result], T_co]
+    decode: Callable[[wire.Result], T]
     # Whether to retry the request until its deadline while another transaction has locked its keys.
     # Requests of a transaction are not retried in this way, because a transaction must release its
     # own locks before it waits for other locks.
@@ -312,7 +310,7 @@ def txn_result(message: wire.TxnResult, txn: Txn) -> TxnResult:
 def _results(
     results: Sequence[wire.Result], operations: Sequence[Operation]
 ) -> tuple[OperationResult, ...]:
-    return tuple(map(_operation_result, results, operations))
+    return tuple(map(_operation_result, results, operations, strict=False))
 
 
 def _operation_result(result: wire.Result, operation: Operation) -> OperationResult:

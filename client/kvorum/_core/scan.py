@@ -14,17 +14,14 @@ list, so the caller may clear it to free the items before it requests the next p
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from itertools import takewhile
-from typing import TypeVar
 
 from kvorum._types import Item, ScanResult
 from kvorum_proto.command_pb2 import Query
 
-T = TypeVar("T")
-
 ReadPage = Callable[[int, Query], Awaitable[ScanResult]]
 
 
-class Paged(AsyncIterator[T]):
+class Paged[T](AsyncIterator[T]):
     """An async iterator over the items of `pages`. Iterating over a page must not use the event
     loop, because the blocking client does so in another thread.
     """
@@ -44,7 +41,7 @@ class Paged(AsyncIterator[T]):
         await self._items.aclose()
 
 
-async def _each(pages: AsyncIterator[Iterable[T]]) -> AsyncGenerator[T, None]:
+async def _each[T](pages: AsyncIterator[Iterable[T]]) -> AsyncGenerator[T]:
     async for page in pages:
         for item in page:
             yield item

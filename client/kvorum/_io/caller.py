@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NoReturn, TypeAlias, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.dispatch import Dispatcher
@@ -60,9 +60,7 @@ could otherwise exhaust the client's limit of pending calls.
 INTERRUPTIONS = (ClientClosed, DeadlineExceeded, Unavailable)
 """The errors that end a request for a reason other than its content."""
 
-K = TypeVar("K")
-T = TypeVar("T")
-Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
+type Pending[T] = tuple[Request, asyncio.Future[T]]
 
 
 class Caller:
@@ -192,25 +190,25 @@ class Caller:
     def route(self, table: RoutingTable, key: bytes, *, stale: bool = False) -> Route:
         return self.dispatcher.route(table.group_of(key), any_replica=stale)
 
-    def start_command(
+    def start_command[T](
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue a command whose retries need deduplication."""
         return self._start(route, batch, decoder, timeout, idempotent=False)
 
-    def start_idempotent(
+    def start_idempotent[T](
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue a command that is safe to apply twice, so its retries need no deduplication."""
         return self._start(route, batch, decoder, timeout, idempotent=True)
 
-    def start_urgent(
+    def start_urgent[T](
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue an idempotent command, such as a lease renewal, ahead of the other commands."""
         return self._start(route, batch, decoder, timeout, idempotent=True, urgent=True)
 
-    def _start(
+    def _start[T](
         self,
         route: Route,
         batch: CommandBatch,
@@ -236,7 +234,7 @@ class Caller:
             pump.give_head_start()
         return call, future
 
-    def start_query(
+    def start_query[T](
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         pump = self.connections.pump()
@@ -264,9 +262,9 @@ class Caller:
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
         return self.connections.watches.begin(creates, now)
 
-    def send_and_forget(
+    def send_and_forget[T](
         self, route: Route, command: Submission, decoder: Decoder[T], timeout: float | None = None
-    ) -> "asyncio.Future[T] | None":
+    ) -> asyncio.Future[T] | None:
         """Send an idempotent command that outlives the calling task, and return its future, or None
         if the client is closed or overloaded. Closing the client waits briefly for the response.
 
@@ -296,16 +294,16 @@ class Caller:
             pending[future] = lambda: self.send_decision(primary, decision)
             future.add_done_callback(pending.pop)
 
-    def query_and_forget(self, route: Route, query: Query, decoder: Decoder[T]) -> None:
+    def query_and_forget[T](self, route: Route, query: Query, decoder: Decoder[T]) -> None:
         """Send `query` in the background, and ignore its result and any error."""
         with contextlib.suppress(KvorumError):  # the client is closed or has too many pending calls
             self._keep_in_background(self.start_query(route, query, decoder, None)[1])
 
-    def _keep_in_background(self, future: "asyncio.Future[Any]") -> None:
+    def _keep_in_background(self, future: asyncio.Future[Any]) -> None:
         self.connections.background_calls.add(future)
         future.add_done_callback(self._background_call_done)
 
-    def _background_call_done(self, future: "asyncio.Future[Any]") -> None:
+    def _background_call_done(self, future: asyncio.Future[Any]) -> None:
         self.connections.background_calls.discard(future)
         ignore_error(future)
 
@@ -319,7 +317,7 @@ class Caller:
         self.dispatcher.pending.withdraw(call)
         self.connections.send_withdrawals()
 
-    async def finish(self, pending: Pending[T]) -> T:
+    async def finish[T](self, pending: Pending[T]) -> T:
         """Wait for one request and return its result. If the waiting task is cancelled, stop
         retrying the request.
         """
@@ -330,7 +328,7 @@ class Caller:
             self.give_up(call)
             raise
 
-    async def outcomes(self, calls: Sequence[Pending[T]]) -> list[T | BaseException]:
+    async def outcomes[T](self, calls: Sequence[Pending[T]]) -> list[T | BaseException]:
         """Wait for all requests in `calls`, and return the result or the error of each."""
         if len(calls) == 1:  # `asyncio.wait` would add an iteration of the event loop
             try:
@@ -347,7 +345,7 @@ class Caller:
                     self.give_up(call)
         return [future.exception() or future.result() for _, future in calls]
 
-    async def finish_all(self, calls: Sequence[Pending[T]]) -> list[T]:
+    async def finish_all[T](self, calls: Sequence[Pending[T]]) -> list[T]:
         """Wait for all `calls`, and return their results in order, or raise their `first_error`.
 
         If a write succeeded, raise as `raise_partial` does.
@@ -357,7 +355,9 @@ class Caller:
             return results_of(call.request, outcomes, has_written=False)
         return results_of_queries(outcomes)
 
-    async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
+    async def finish_each[K, T](
+        self, start: Callable[[K], Pending[T]], subjects: Sequence[K]
+    ) -> list[T]:
         """Start a query for each of `subjects`, in `steps`, and return the results in order.
         If a step fails, raise its first error, and start no further step.
         """
@@ -378,17 +378,17 @@ class Caller:
         longest = backoff(conflicts - 1, BACK_OFF_SECONDS_MIN, BACK_OFF_SECONDS_MAX)
         await asyncio.sleep(min(self.environment.randomness.random() * longest, seconds_max))
 
-    async def command(
+    async def command[T](
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
         return await self.finish(self.start_command(route, batch, decoder, timeout))
 
-    async def query(
+    async def query[T](
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
         return await self.finish(self.start_query(route, query, decoder, timeout))
 
-    async def command_on(
+    async def command_on[T](
         self, key: bytes, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
         table = self.dispatcher.table
@@ -398,13 +398,13 @@ class Caller:
         return await self.finish(self.start_command(route, batch, decoder, timeout))
 
 
-def steps(subjects: Sequence[K]) -> Iterator[list[K]]:
+def steps[K](subjects: Sequence[K]) -> Iterator[list[K]]:
     """Divide the `subjects` of a bulk call into steps of at most `STEP_CALLS_MAX`."""
     for first in range(0, len(subjects), STEP_CALLS_MAX):
         yield list(subjects[first : first + STEP_CALLS_MAX])
 
 
-def results_of(request: str, outcomes: list[T | BaseException], *, has_written: bool) -> list[T]:
+def results_of[T](request: str, outcomes: list[T | BaseException], *, has_written: bool) -> list[T]:
     """Return the `outcomes` of writes if all are results, or raise their `first_error`.
 
     If a write succeeded, here or earlier (`has_written`), raise as `raise_partial` does.
@@ -417,7 +417,7 @@ def results_of(request: str, outcomes: list[T | BaseException], *, has_written: 
     raise first_error(errors)
 
 
-def results_of_queries(outcomes: list[T | BaseException]) -> list[T]:
+def results_of_queries[T](outcomes: list[T | BaseException]) -> list[T]:
     """Return the `outcomes` of queries if all are results, or raise the first error."""
     for outcome in outcomes:
         if isinstance(outcome, BaseException):
@@ -460,7 +460,7 @@ def partly_applied(problem: str, error: BaseException) -> UnknownOutcome:
     return UnknownOutcome(f"{problem}; the rest failed: {error}")
 
 
-def ignore_error(future: "asyncio.Future[Any]") -> None:
+def ignore_error(future: asyncio.Future[Any]) -> None:
     """Retrieve the error of an unawaited future, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()

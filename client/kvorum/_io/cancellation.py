@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 
-async def cancel_and_wait(*tasks: "asyncio.Future[Any]") -> list[Any]:
+async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> list[Any]:
     """Cancel `tasks`, wait until they have ended, and return the result or error of each."""
     if running := [task for task in tasks if task.cancel()]:
         # A caller that is cancelled while it awaits `gather` directly can get the `CancelledError`
@@ -13,7 +13,7 @@ async def cancel_and_wait(*tasks: "asyncio.Future[Any]") -> list[Any]:
     return [_outcome(task) for task in tasks]
 
 
-def _outcome(task: "asyncio.Future[Any]") -> Any:
+def _outcome(task: asyncio.Future[Any]) -> Any:
     if task.cancelled():
         return asyncio.CancelledError()
     return task.exception() or task.result()

@@ -7,7 +7,7 @@ closes its connection. The state machines in `_core` decide when to reconnect.
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from kvorum._errors import (
     KvorumError,
@@ -113,15 +113,15 @@ class DirectStream(Protocol):
         ...
 
 
-Dial: TypeAlias = Callable[[str, str], Awaitable[Dialled]]
+type Dial = Callable[[str, str], Awaitable[Dialled]]
 """Opens a stream, given an address and a method. Raises `StreamBroken`."""
 
 
-LookUp: TypeAlias = Callable[[DnsName], Awaitable[Answer]]
+type LookUp = Callable[[DnsName], Awaitable[Answer]]
 """Resolves a DNS name. A failure is reported in the `Answer`, not raised."""
 
 
-Connect: TypeAlias = Callable[[str, str], FrameStream]
+type Connect = Callable[[str, str], FrameStream]
 """Creates a stream, given an address ("host:port") and a method ("KV/Session", "KV/Watch"). It
 never blocks or fails; the first read or write reports connection errors.
 """
@@ -204,9 +204,7 @@ async def request(dial: Dial, address: str, method: str, message: bytes, timeout
         raise StreamBroken("the node ended the stream without sending a response") from None
 
 
-async def responses(
-    dial: Dial, address: str, method: str, message: bytes
-) -> AsyncGenerator[bytes, None]:
+async def responses(dial: Dial, address: str, method: str, message: bytes) -> AsyncGenerator[bytes]:
     """Yield the responses of a streaming call, such as `Cluster/Backup`.
 
     Little data is buffered ahead of the consumer. The caller must close the generator to release

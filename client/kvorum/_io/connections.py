@@ -31,7 +31,7 @@ class Connections:
     then used in another event loop, new connections are opened.
     """
 
-    check_use: ClassVar[Callable[["Connections"], None] | None] = None
+    check_use: ClassVar[Callable[[Connections], None] | None] = None
     """Called before each request or watch. The pytest plugin raises in it if a test uses a client
     that is not directed to a test cluster.
     """
@@ -257,7 +257,7 @@ class Connections:
         return ClientClosed(self._unusable_reason) if self._unusable_reason else None
 
 
-_all: "weakref.WeakSet[Connections]" = weakref.WeakSet()
+_all: weakref.WeakSet[Connections] = weakref.WeakSet()
 
 
 def _after_fork() -> None:

@@ -5,7 +5,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.channel import UNAUTHENTICATED, Dialled, LookUp
@@ -23,7 +23,7 @@ from kvorum_proto.net.tls import (
 from kvorum_proto.wire.relay import RELAY
 from kvorum_proto.wire.stream import StreamBroken, dial
 
-Path: TypeAlias = str | os.PathLike[str]
+type Path = str | os.PathLike[str]
 
 CA_VARIABLE = "KVORUM_TLS_CA"
 CERTIFICATE_VARIABLE = "KVORUM_TLS_CERTIFICATE"
@@ -49,9 +49,9 @@ class TLS:
     key: Path = ""
 
 
-Security: TypeAlias = TLS | Path | bool | None
+type Security = TLS | Path | bool | None
 
-Encryption: TypeAlias = Tls | Literal[False] | None
+type Encryption = Tls | Literal[False] | None
 """Loaded TLS settings. False is plaintext by choice, and None is plaintext by default."""
 
 

@@ -75,7 +75,7 @@ class Environment:
 
     def over(
         self, transport: Transport, tls: Encryption, login: Login | None, relays: Relays
-    ) -> "Environment":
+    ) -> Environment:
         """Return a copy that connects with `transport`, `tls` and `login`."""
         # Keep a simulator's own `connect`, unless the options require a real connection.
         if self.connect is not Stream and transport == "frames" and not tls and login is None:

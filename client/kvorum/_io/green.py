@@ -12,11 +12,9 @@ import threading
 from _queue import Empty, SimpleQueue  # gevent replaces `queue.SimpleQueue`
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvorum_proto.runtime.backoff import backoff
-
-T = TypeVar("T")
 
 POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.0005, 0.02
 GRPC_NEEDS_THREADS = (
@@ -109,15 +107,22 @@ def spawn_in_main_thread(function: Callable[[], object]) -> bool:
     return True
 
 
+def try_in_thread(function: Callable[[], object]) -> bool:
+    """Run `function` in a new thread. Return False if no thread can be started."""
+    try:
+        start_thread(function, ())
+    except RuntimeError:  # the process is at its limit of threads, or Python is finalizing
+        return False
+    return True
+
+
 def clean_up_thread() -> None:
-    """Free what libraries have created for a thread of `start_thread` that is about to end."""
-    # Logging registers the thread with `threading`, which never removes it before Python 3.13.
-    getattr(threading, "_active", {}).pop(threading.get_ident(), None)
+    """Free what gevent has created for a thread of `start_thread` that is about to end."""
     if (library := _library()) is not None and library.__name__ == "gevent":
         library.get_hub().destroy()
 
 
-class Inbox(Generic[T]):
+class Inbox[T]:
     """A queue between threads that signal handlers may use. A wait lets other greenlets run."""
 
     __slots__ = ("_items", "_wakers")

@@ -13,8 +13,7 @@ from collections import deque
 from contextvars import Context, ContextVar, copy_context
 from weakref import WeakKeyDictionary
 
-from kvorum._io.green import clean_up_thread, spawn_in_main_thread, unpatched
-from kvorum._io.helper_threads import try_in_thread
+from kvorum._io.green import clean_up_thread, spawn_in_main_thread, try_in_thread, unpatched
 from kvorum._io.loop_runner import background_loop
 from kvorum._io.process import current_process
 from kvorum_proto.runtime.clock import boot_time

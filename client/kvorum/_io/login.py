@@ -18,7 +18,6 @@ import os
 import random
 import weakref
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -34,8 +33,6 @@ from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.runtime.clock import boot_time
 from kvorum_proto.wire.rules import is_wrong_password
 from kvorum_proto.wire.stream import StreamBroken
-
-M = TypeVar("M", bound=Message)
 
 USER_VARIABLE = "KVORUM_USER"
 PASSWORD_VARIABLE = "KVORUM_PASSWORD"
@@ -99,7 +96,7 @@ class Login:
     def has_secret(self) -> bool:
         return self.password is not None or bool(self._token)
 
-    def copy(self) -> "Login":
+    def copy(self) -> Login:
         """Return the same credentials, without the state of any login."""
         given = self._token if self._ends_at == float("inf") else ""
         return Login(self.user, self.password, given, self._password_file)
@@ -213,7 +210,7 @@ class Login:
                 return task.result()
         return None
 
-    def _logins_in_flight(self) -> dict["asyncio.Task[str | None]", str]:
+    def _logins_in_flight(self) -> dict[asyncio.Task[str | None], str]:
         loop = asyncio.get_running_loop()
         self._logins = {
             task: address
@@ -295,13 +292,15 @@ def _is_about_password(error: BaseException) -> bool:
     return isinstance(error, StreamBroken) and is_wrong_password(error.status, str(error))
 
 
-def _retrieve(task: "asyncio.Task[str | None]") -> None:
+def _retrieve(task: asyncio.Task[str | None]) -> None:
     """Mark the task's exception as retrieved, so that asyncio does not log it."""
     if not task.cancelled():
         task.exception()
 
 
-async def _call(address: str, dial: DialPlain, method: str, request: Message, kind: type[M]) -> M:
+async def _call[M: Message](
+    address: str, dial: DialPlain, method: str, request: Message, kind: type[M]
+) -> M:
     stream = await dial(address, method)
     try:
         await stream.write(request.SerializeToString())

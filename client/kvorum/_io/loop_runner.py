@@ -18,8 +18,15 @@ from contextvars import Context
 from functools import partial
 from typing import Any
 
-from kvorum._io.green import Inbox, clean_up_thread, create_hub, start_thread, thread_id, unpatched
-from kvorum._io.helper_threads import try_in_thread
+from kvorum._io.green import (
+    Inbox,
+    clean_up_thread,
+    create_hub,
+    start_thread,
+    thread_id,
+    try_in_thread,
+    unpatched,
+)
 from kvorum._io.process import current_process
 from kvorum_proto.runtime.clock import boot_time
 

@@ -10,13 +10,12 @@ The requests to start or abandon a `LoopCall` must be idempotent, and this modul
 import asyncio
 import contextvars
 import inspect
-import sys
 import warnings
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvorum._errors import ClientClosed
 from kvorum._interrupts import is_interrupt
@@ -25,17 +24,15 @@ from kvorum._io.green import Inbox, create_hub, current_greenlet, thread_id, thr
 from kvorum._io.loop_runner import LoopRunner
 from kvorum._io.process import INHERITED, UWSGI_WARNING, current_process, is_unsafe_uwsgi_master
 
-T = TypeVar("T")
-
 WAIT_SECONDS = 0.5
 """How often a waiting thread wakes up to run signal handlers. On Windows, a signal never interrupts
 a wait. On other systems, a wait misses a signal that arrives just before the wait starts.
 """
 
-Work = Callable[[], Coroutine[Any, Any, T]]
+type Work[T] = Callable[[], Coroutine[Any, Any, T]]
 
 
-class LoopCall(Generic[T]):
+class LoopCall[T]:
     """One call of the blocking client. `work`, `begin` and `abandon` run in the loop's thread.
 
     If the caller is interrupted before it gets the result, `undo` releases what `work` acquired,
@@ -259,16 +256,6 @@ class LoopThread:
         self.is_closed = False
         self.warns_if_dropped = True
         """Whether to issue a `ResourceWarning` if the client is dropped without being closed."""
-        # The first call may come from an `atexit` handler, where Python 3.12 starts no threads.
-        # Do not start early under uWSGI, because a thread in its master can make a worker hang.
-        if sys.version_info[:2] == (3, 12) and "uwsgi" not in sys.modules:
-            self._close_if_dropped(warn=False)
-            runner.start(lambda error: None)
-
-    def _close_if_dropped(self, *, warn: bool) -> "weakref.finalize[..., LoopThread]":
-        finalizer = weakref.finalize(self, _dropped, self._runner, self._is_holding, warn)
-        finalizer.atexit = False
-        return finalizer
 
     def close(self) -> None:
         """Close the client, end all calls and stop the thread. Idempotent."""
@@ -288,7 +275,7 @@ class LoopThread:
         while runner.thread and not (runner.is_gone or self.is_current):
             runner.ended.get(WAIT_SECONDS)
 
-    def run_here(self, function: Callable[[], T]) -> T:
+    def run_here[T](self, function: Callable[[], T]) -> T:
         """Run `function` in the current thread, without starting the loop."""
         self.check_open()
         context = contextvars.copy_context()
@@ -296,7 +283,7 @@ class LoopThread:
         context.run(_current_call.set, LoopCall(self._runner, None))
         return context.run(function)
 
-    def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
+    def run[T](self, work: Work[T], undo: Work[object] | None = None) -> T:
         """Run `work` in the loop's thread, and return its result.
 
         On an interrupt, wait for the cleanup of `LoopCall.abandon`. A second interrupt ends the
@@ -325,7 +312,7 @@ class LoopThread:
                     self.wake()
             raise
 
-    def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
+    def call[T](self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
         return LoopCall(self._runner, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:
@@ -335,7 +322,10 @@ class LoopThread:
 
     def _wait(self, call: LoopCall[Any]) -> None:
         if self._finalizer is None:
-            self._finalizer = self._close_if_dropped(warn=self.warns_if_dropped)
+            self._finalizer = weakref.finalize(
+                self, _dropped, self._runner, self._is_holding, self.warns_if_dropped
+            )
+            self._finalizer.atexit = False
             if is_unsafe_uwsgi_master():
                 warnings.warn(UWSGI_WARNING, RuntimeWarning, stacklevel=1)
         if call.greenlet is not None:  # gevent may have been enabled after the thread started

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from kvorum._core.namespace import Namespace, NamespacedTable
 from kvorum._core.results import Decoder, event_of
@@ -14,8 +14,6 @@ from kvorum._types import Bytes, Duration, Event
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 
-T = TypeVar("T")
-
 
 class NamespacedCaller(Caller):
     def __init__(self, namespace: Bytes, *arguments: Any, **options: Any) -> None:
@@ -24,7 +22,7 @@ class NamespacedCaller(Caller):
         super().__init__(*arguments, **options)
         self.dispatcher.table_type = partial(NamespacedTable, self._namespace)
 
-    def _start(
+    def _start[T](
         self,
         route: Route,
         batch: CommandBatch,
@@ -43,7 +41,7 @@ class NamespacedCaller(Caller):
             urgent=urgent,
         )
 
-    def start_query(
+    def start_query[T](
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         return super().start_query(
@@ -55,7 +53,7 @@ class NamespacedCaller(Caller):
         reader.event_of = self._event_of
         return reader
 
-    def _decoder(self, decoder: Decoder[T]) -> Decoder[T]:
+    def _decoder[T](self, decoder: Decoder[T]) -> Decoder[T]:
         decode = decoder.decode
         answer = self._namespace.answer
         return replace(decoder, decode=lambda result: decode(answer(result)))

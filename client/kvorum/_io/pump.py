@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable
 from contextvars import Context
 from functools import partial
 from threading import get_ident
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakSet
 
 from google.protobuf.message import DecodeError
@@ -62,14 +62,12 @@ CLOSING_SECONDS = 0.5
 STALL_SECONDS = 0.25
 """The event loop counts as stalled if a callback is later than this."""
 
-Frame = TypeVar("Frame", ServerFrame, WatchedFrame)
-Frame_contra = TypeVar("Frame_contra", ServerFrame, WatchedFrame, contravariant=True)
 
 _stream_tasks: WeakSet[asyncio.Task[None]] = WeakSet()
 """The tasks that serve the streams of all clients."""
 
 
-class Core(Protocol[Frame_contra]):
+class Core[Frame: (ServerFrame, WatchedFrame)](Protocol):
     """A protocol state machine that a `Pump` drives. `now` is the event loop's time in seconds."""
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
@@ -96,7 +94,7 @@ class Core(Protocol[Frame_contra]):
         """Check a node's first message. Return None to accept `link`, or the reason to close it."""
         ...
 
-    def received(self, link: Link, frame: Frame_contra, now: float) -> None:
+    def received(self, link: Link, frame: Frame, now: float) -> None:
         """Handle `frame`, or raise `ProtocolViolation`."""
         ...
 
@@ -156,7 +154,7 @@ class FrameQueue:
         return False
 
 
-class Pump(Generic[Frame]):
+class Pump[Frame: (ServerFrame, WatchedFrame)]:
     """Drives one core.
 
     `method` names the kind of stream to open, such as "KV/Watch", and `frame` is the message type

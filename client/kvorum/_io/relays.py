@@ -91,7 +91,7 @@ class Relays:
             chosen = _stream_of(direct) or await relayed or await direct
             await _discard(direct, chosen)
             await _discard(relayed, chosen)
-        except (StreamBroken, asyncio.CancelledError):
+        except StreamBroken, asyncio.CancelledError:
             await asyncio.gather(_discard(direct, None), _discard(relayed, None))
             raise
         return chosen
@@ -144,7 +144,7 @@ class Relays:
         return stream
 
     async def _open_relayed(
-        self, dial: Dial, address: str, method: str, direct: "asyncio.Task[Dialled]", wait: float
+        self, dial: Dial, address: str, method: str, direct: asyncio.Task[Dialled], wait: float
     ) -> Dialled | None:
         """Return a relayed stream after `wait` seconds, or None to rely on `direct`."""
         directory = self.dispatcher.directory
@@ -286,14 +286,14 @@ def _now() -> float:
     return asyncio.get_running_loop().time()
 
 
-def _stream_of(task: "asyncio.Task[Any]") -> Dialled | None:
+def _stream_of(task: asyncio.Task[Any]) -> Dialled | None:
     if not task.done() or task.cancelled() or task.exception():
         return None
     stream: Dialled | None = task.result()
     return stream
 
 
-async def _discard(task: "asyncio.Task[Any]", chosen: Dialled | None) -> None:
+async def _discard(task: asyncio.Task[Any], chosen: Dialled | None) -> None:
     """Cancel `task`, and close its stream unless that is `chosen`."""
     if task.cancel():
         await asyncio.wait((task,))

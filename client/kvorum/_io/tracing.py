@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from importlib.util import find_spec
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from kvorum._core.scan import Paged
 from kvorum._errors import KvorumError, code_name
@@ -24,9 +24,6 @@ from kvorum_proto.net.endpoints import Endpoint, split_address
 
 IS_INSTALLED = find_spec("opentelemetry") is not None
 API_MODULE = "opentelemetry.trace"
-
-C = TypeVar("C", bound=type)
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +34,7 @@ class SpanTarget:
     attributes: Mapping[str, str | int]
 
     @classmethod
-    def of(cls, endpoints: Sequence[Endpoint], namespace_prefix: bytes) -> "SpanTarget":
+    def of(cls, endpoints: Sequence[Endpoint], namespace_prefix: bytes) -> SpanTarget:
         name = ""
         attributes: dict[str, str | int] = {"db.system.name": "kvorum"}
         # Several endpoints have no common address.
@@ -56,7 +53,7 @@ class SpanTarget:
         return cls(name, attributes)
 
 
-def traced(prefix: str, caller: str, /, **names: str | None) -> Callable[[C], C]:
+def traced[C: type](prefix: str, caller: str, /, **names: str | None) -> Callable[[C], C]:
     """Return a class decorator that adds an OpenTelemetry span to each public coroutine method.
 
     Args:
@@ -114,7 +111,7 @@ def _traced_scan(
     return scan
 
 
-async def _traced_pages(
+async def _traced_pages[T](
     pages: AsyncIterator[Iterable[T]], operation: str, target: SpanTarget
 ) -> AsyncIterator[Iterable[T]]:
     """Yield `pages`, and record a span for the fetch of each."""

@@ -5,7 +5,7 @@ write is therefore fenced if it is atomic with a check of that key.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Protocol, Self, TypeAlias
+from typing import Protocol, Self
 
 from kvorum._core.results import GET
 from kvorum._core.routing import RoutingTable
@@ -140,7 +140,7 @@ class Held(Protocol):
         """The current acquisition."""
 
 
-Holding: TypeAlias = Held | Fence | Iterable[Held | Fence] | None
+type Holding = Held | Fence | Iterable[Held | Fence] | None
 
 
 def own_fence(caller: Caller, key: bytes, token: int, lose: Callable[[], None]) -> Fence:

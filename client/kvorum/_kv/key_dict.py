@@ -1,13 +1,9 @@
 """Mappings whose keys are `bytes`, and whose lookups also accept `str`."""
 
 from collections.abc import Container, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from kvorum._types import Bytes
-
-V = TypeVar("V")
-D = TypeVar("D")
-
 
 if TYPE_CHECKING:
 
@@ -20,7 +16,7 @@ else:
         """Not a `Container`, whose abstract `__contains__` would hide that of `dict`."""
 
 
-class KeyMapping(_KeyContainer, Mapping[bytes, V]):
+class KeyMapping[V](_KeyContainer, Mapping[bytes, V]):
     """The base class of views. Subclasses implement a `__getitem__` that accepts `str`."""
 
     if TYPE_CHECKING:
@@ -28,12 +24,12 @@ class KeyMapping(_KeyContainer, Mapping[bytes, V]):
         @overload
         def get(self, key: Bytes, default: None = None, /) -> V | None: ...
         @overload
-        def get(self, key: Bytes, default: V | D, /) -> V | D: ...
+        def get[D](self, key: Bytes, default: V | D, /) -> V | D: ...
         def get(self, key: Bytes, default: Any = None, /) -> Any:
             """Declare the types only, because `Mapping.get` calls `__getitem__`."""
 
 
-class KeyDict(_KeyContainer, dict[bytes, V]):
+class KeyDict[V](_KeyContainer, dict[bytes, V]):
     """A dict with `bytes` keys. Lookups also accept `str`, so `d["a"]` is the same as `d[b"a"]`.
 
     Returned by `AsyncClient.get_many` and `AsyncClient.put_many`; do not construct it directly.
@@ -48,7 +44,7 @@ class KeyDict(_KeyContainer, dict[bytes, V]):
     @overload
     def get(self, key: Bytes, default: None = None, /) -> V | None: ...
     @overload
-    def get(self, key: Bytes, default: V | D, /) -> V | D: ...
+    def get[D](self, key: Bytes, default: V | D, /) -> V | D: ...
     def get(self, key: Bytes, default: Any = None, /) -> Any:
         """Return the value for `key`, or `default` if the dict does not have that key.
 

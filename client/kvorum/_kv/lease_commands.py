@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from kvorum._core.results import LEASE, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE, LEASES, Decoder
 from kvorum._errors import KvorumError, LeaseNotFound
@@ -16,8 +15,6 @@ from kvorum._operations import as_int64, as_key, as_ttl_ms, as_whole
 from kvorum._types import Bytes, Duration
 from kvorum._types.coordination import LeaseInfo
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
-
-T = TypeVar("T")
 
 KEYS_PER_PAGE = 1000
 
@@ -286,14 +283,14 @@ class _Broadcast:
     def remaining(self) -> float:
         return self._deadline - asyncio.get_running_loop().time()
 
-    async def send(
+    async def send[T](
         self, command: Submission, decoder: Decoder[T]
     ) -> tuple[dict[int, T], list[BaseException]]:
         """Send `command` to every partition. Return the results by group, and the errors."""
         table, timeout = await self._caller.connect(decoder.arm, self._timeout)
         return await self._send(table.groups, command, decoder, self._caller.seconds(timeout))
 
-    async def _send(
+    async def _send[T](
         self, groups: Collection[int], command: Submission, decoder: Decoder[T], seconds: float
     ) -> tuple[dict[int, T], list[BaseException]]:
         caller = self._caller

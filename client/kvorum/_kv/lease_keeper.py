@@ -152,7 +152,7 @@ class LeaseKeeper:
 
     def drop(
         self, kept_leases: Iterable[KeptAliveLease]
-    ) -> "dict[asyncio.Future[LeaseRevokeResult], KeptAliveLease]":
+    ) -> dict[asyncio.Future[LeaseRevokeResult], KeptAliveLease]:
         """Stop renewing `kept_leases` and revoke them. Map each pending response to its lease."""
         # An overdue lease may still exist, because leases do not expire during an outage.
         existing = [one for one in kept_leases if self._renewals.drop(one) or one.is_overdue]
@@ -268,7 +268,7 @@ class LeaseKeeper:
             kept_lease.lease for kept_lease in due
         )
 
-        def settled(future: "asyncio.Future[Sequence[int]]") -> None:
+        def settled(future: asyncio.Future[Sequence[int]]) -> None:
             if future.cancelled() or future.exception() is not None:
                 self._renewals.failed(due, self.now())
             else:

@@ -11,7 +11,6 @@ from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
-from typing import Generic, TypeAlias, TypeVar
 
 from kvorum._core.results import GET, GETS, PUT, PUTS
 from kvorum._core.routing import RoutingTable
@@ -25,8 +24,7 @@ from kvorum._operations import as_ttl_ms, top_folder
 from kvorum._types import Duration, Item, PutResult
 from kvorum_proto.command_pb2 import CommandBatch, Put, Query
 
-T = TypeVar("T")
-Outcomes: TypeAlias = list[T | BaseException]
+type Outcomes[T] = list[T | BaseException]
 """The result or the error of each key."""
 
 PACK_KEYS_MAX = 128
@@ -39,7 +37,7 @@ _REJECTIONS = (InvalidRequest, Locked, PermissionDenied)
 """The errors that prove that a pack had no effect, and that may concern only some of its keys."""
 
 
-class _PackedCall(ABC, Generic[T]):
+class _PackedCall[T](ABC):
     """One operation for many keys. `timeout` applies to each step."""
 
     _PACK_KEYS_MIN: int

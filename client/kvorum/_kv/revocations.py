@@ -40,7 +40,7 @@ class Revocations:
 
     def start(
         self, group: int, lease: int, *, is_confirmed: bool = True
-    ) -> "asyncio.Future[LeaseRevokeResult] | None":
+    ) -> asyncio.Future[LeaseRevokeResult] | None:
         """Revoke `lease`. `is_confirmed` is false if its grant may not have been applied.
 
         Return the future of the first attempt, or None if that cannot be sent.
@@ -61,7 +61,7 @@ class Revocations:
         for revocation in failed:
             self._send(revocation)
 
-    def _send(self, revocation: _Revocation) -> "asyncio.Future[LeaseRevokeResult] | None":
+    def _send(self, revocation: _Revocation) -> asyncio.Future[LeaseRevokeResult] | None:
         caller = self._caller
         if revocation.connections is not caller.connections:
             return None
@@ -76,7 +76,7 @@ class Revocations:
             future.add_done_callback(self._on_done)
         return future
 
-    def _on_done(self, future: "asyncio.Future[LeaseRevokeResult]") -> None:
+    def _on_done(self, future: asyncio.Future[LeaseRevokeResult]) -> None:
         revocation = self._in_flight.pop(future, None)
         if revocation is None or future.cancelled():
             return

@@ -34,7 +34,7 @@ class RangeScan:
         reverse: bool = False,
         keys_only: bool = False,
         page_size: int = 1000,
-    ) -> "RangeScan":
+    ) -> RangeScan:
         if limit < 0 or page_size < 1:
             raise InvalidRequest(
                 f"limit must be at least 0 and page_size at least 1, but they are {limit} and "

@@ -85,7 +85,7 @@ class Timeline:
     @classmethod
     async def of(
         cls, caller: Caller, key: bytes, range_end: bytes, timeout: Duration | None, request: str
-    ) -> "Timeline":
+    ) -> Timeline:
         table = await caller.table(request, timeout)
         groups = table.groups_of_range(key, range_end) if range_end else (table.group_of(key),)
         return cls(caller, key, range_end, groups, timeout)
@@ -137,7 +137,7 @@ class Timeline:
             return False
         try:
             everywhere = await replace(self, groups=groups).query_time(time_us)
-        except (DeadlineExceeded, Unavailable):
+        except DeadlineExceeded, Unavailable:
             return False  # the history of a key must stay readable while other groups are down
         return any(result.revision for result in everywhere.values())
 

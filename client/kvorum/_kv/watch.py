@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from functools import partial
 from operator import index
 from types import TracebackType
-from typing import Any, Self, TypeAlias
+from typing import Any, Self
 
 from kvorum._blocking import BlockingContext, attribute, blocking, iterating, releasing
 from kvorum._core import scan as _scan
@@ -39,7 +39,7 @@ from kvorum._types import Duration, Event, Item, ScanResult
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchedFrame
 
-Places: TypeAlias = Mapping[int, int] | Mapping[str, int]
+type Places = Mapping[int, int] | Mapping[str, int]
 """The first revision to deliver, by group. The groups are strings after a round trip through JSON.
 """
 
@@ -317,7 +317,7 @@ class Watch:
             finally:
                 reader.wanted = None
 
-    async def _wait_or_check(self, wanted: "asyncio.Future[None]") -> bool:
+    async def _wait_or_check(self, wanted: asyncio.Future[None]) -> bool:
         """Wait briefly for `wanted`, and return whether it is done. If it is not, check whether the
         serving nodes lag behind their leaders.
         """
@@ -501,7 +501,7 @@ def _as_places(given: Any) -> dict[int, int]:
     """Convert a saved `Watch.places`, which may be a list of pairs or come from JSON."""
     try:
         return {int(group): index(revision) for group, revision in dict(given).items()}
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidRequest(
             f"from_revision is {given!r}; it must be a revision, or a mapping from partition to "
             "revision such as the value of Watch.places"

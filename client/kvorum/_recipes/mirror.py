@@ -70,7 +70,7 @@ async def mirrored(
     *,
     limit: int = 0,
     on_outage: Callable[[], None] | None = None,
-) -> AsyncGenerator[Mirror, None]:
+) -> AsyncGenerator[Mirror]:
     """Yield a dict of the keys and values under `prefix`, initially and after each change.
 
     The keys are read at one revision. A watch then applies each change to the dict, in place and in
@@ -84,7 +84,7 @@ async def mirrored(
     """
     try:
         mirror = await read_state(client, prefix, limit=limit)
-    except (Unavailable, DeadlineExceeded):
+    except Unavailable, DeadlineExceeded:
         if on_outage is None:
             raise
         on_outage()

@@ -34,12 +34,12 @@ class _Request:
 
     cost: int
     limit: int
-    is_accepted: "asyncio.Future[bool]"
+    is_accepted: asyncio.Future[bool]
 
 
 @dataclass(slots=True)
 class _Window:
-    task: "asyncio.Task[None]"
+    task: asyncio.Task[None]
     waiting: list[_Request] = field(default_factory=list)
 
 

@@ -159,7 +159,7 @@ class Party:
         """
         return _members(await read_state(self._client, self._prefix, timeout=timeout))
 
-    async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
+    async def observe(self) -> AsyncGenerator[tuple[Participant, ...]]:
         """Iterate over the list of members as it changes.
 
         A client that is disconnected for longer than the cluster retains history may miss changes,

@@ -3,9 +3,6 @@
 import asyncio
 import threading
 from collections.abc import Awaitable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 STOP_POLL_SECONDS = 0.1
 """`stop` is polled, because a `threading.Event` cannot be awaited."""
@@ -25,7 +22,7 @@ async def until_set(stop: Stop) -> None:
         await asyncio.sleep(STOP_POLL_SECONDS)
 
 
-async def unless_stopped(stop: Stop, call: Awaitable[T]) -> T | None:
+async def unless_stopped[T](stop: Stop, call: Awaitable[T]) -> T | None:
     """Await `call`, but cancel it when `stop` is set. Return None if `stop` is set."""
 
     async def poll() -> None:

@@ -139,7 +139,7 @@ class View(KeyMapping[Item]):
         while True:
             try:
                 await self._load(None)  # a stale read could return older items than the view has
-            except (Compacted, DeadlineExceeded, Locked, Unavailable):
+            except Compacted, DeadlineExceeded, Locked, Unavailable:
                 await asyncio.sleep(RELOAD_PAUSE_SECONDS)
             else:
                 self._reloads += 1

@@ -12,7 +12,7 @@ import enum
 from collections import Counter
 from collections.abc import Container, Mapping
 from dataclasses import replace
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from kvorum._errors import (
     Conflict,
@@ -42,7 +42,7 @@ from kvorum_proto.wire.txns import is_unbounded_increment
 
 CONTENDED_KEYS_MAX = 1024
 
-Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
+type Answers = Mapping[int, TransactionOutcome | KvorumError]
 """The responses to one phase of a commit, by group. A group that has not responded has no entry,
 but may still apply the request that was sent to it.
 """
@@ -207,7 +207,7 @@ class Coordinator:
         assert len(responses) == len(self._parts) - 1, "all groups have prepared"
         self.phase = Phase.DECIDE
 
-    def _decided(self, response: "TransactionOutcome | KvorumError") -> None:
+    def _decided(self, response: TransactionOutcome | KvorumError) -> None:
         if isinstance(response, UnknownOutcome):
             self._unknown = response
             self.phase = Phase.SETTLE
@@ -219,7 +219,7 @@ class Coordinator:
         assert response == COMMITTED, "a commit decision is either rejected or applied"
         self.phase = Phase.FINISHED
 
-    def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
+    def _settled(self, response: TransactionOutcome | KvorumError) -> None:
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:

@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import TransactionPart
 @async_cleanup_manager
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
-) -> AsyncGenerator[Callable[[], None], None]:
+) -> AsyncGenerator[Callable[[], None]]:
     """Lock the reads in `parts` during the block, as far as the groups accept the requests.
 
     Yield a function that releases the locks before the block ends.

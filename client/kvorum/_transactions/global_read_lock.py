@@ -100,7 +100,7 @@ async def lock(
     loop = asyncio.get_running_loop()
     give_up_at = loop.time() + 0.4 * hold_seconds
 
-    async def lock_group(group: int) -> "TransactionOutcome | KvorumError":
+    async def lock_group(group: int) -> TransactionOutcome | KvorumError:
         while True:
             response = (await send_round(caller, {group: messages[group]}, timeout))[group]
             if not isinstance(response, Locked) or loop.time() >= give_up_at:

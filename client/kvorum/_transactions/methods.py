@@ -4,7 +4,7 @@ import functools
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from typing import Literal, TypeAlias, TypeVar, cast
+from typing import Literal, cast
 
 from kvorum._blocking import Blocking, blocking
 from kvorum._core.results import RECOVERED, TRANSACTIONS
@@ -39,15 +39,13 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.transaction_ids import text_of
 
-T = TypeVar("T")
-
 ATTEMPTS_MAX = 100
 READ_FAILURES_MAX = 3
 """The number of consecutive failed attempts after which a read-only transaction locks its keys
 before reading them; see `early_locks.py`.
 """
 
-Outcome: TypeAlias = Literal["committed", "aborted", "pending", "unknown"]
+type Outcome = Literal["committed", "aborted", "pending", "unknown"]
 
 _OUTCOMES: dict[TransactionOutcome, Outcome] = {
     COMMITTED: "committed",
@@ -114,7 +112,7 @@ class TransactionMethods(KeyValue):
             # whose block catches that error would be deleted without its effects.
             return None, loss
 
-    async def run_transaction(
+    async def run_transaction[T](
         self,
         function: Callable[[Transaction], Awaitable[T]],
         *,
@@ -287,7 +285,7 @@ class TransactionMethods(KeyValue):
 _run_transaction = blocking(TransactionMethods.run_transaction)
 
 
-def blocking_run_transaction(
+def blocking_run_transaction[T](
     self: Blocking[TransactionMethods],
     function: Callable[[BlockingTransaction], T],
     *,

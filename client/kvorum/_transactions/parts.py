@@ -10,7 +10,7 @@ Writes are buffered until the commit, and later reads of the same transaction se
 
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import NotAnInteger, OutOfBounds
@@ -57,7 +57,7 @@ class ExpiringIncrement(Increment):
     ttl: Duration | None = None
 
 
-Write: TypeAlias = Put | Delete | Increment
+type Write = Put | Delete | Increment
 """A buffered write, whose key and value are already bytes."""
 
 

@@ -62,7 +62,7 @@ class Retries:
         """The last range that the function had to reserve for a read outside the transaction."""
 
     @cleanup_manager
-    def running_function(self) -> Generator[None, None, None]:
+    def running_function(self) -> Generator[None]:
         token = make_way.set(self._make_way)
         try:
             yield

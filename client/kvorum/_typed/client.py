@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import update_wrapper
-from typing import Any, Generic, Literal, SupportsIndex, TypeVar, cast
+from typing import Any, Literal, SupportsIndex, cast
 
 from kvorum._blocking import Blocking, blocking, factory, iterating, plain
 from kvorum._kv.fence import Holding
@@ -31,15 +31,12 @@ from kvorum._types import (
     decode_value,
 )
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 
 class TypedBase(RecipeMethods, TransactionMethods):
     """The part of `AsyncClient` that a `TypedClient` uses."""
 
 
-class TypedClient(Generic[T]):
+class TypedClient[T]:
     """Reads and writes application objects instead of bytes, converting them with a `Codec`.
 
     Created by `AsyncClient.typed`; do not construct it directly. It shares that client's
@@ -245,7 +242,7 @@ class TypedClient(Generic[T]):
         transaction = self._client.transaction(protocol=protocol, holding=holding, timeout=timeout)
         return TypedTransaction(transaction, self._codec)
 
-    async def run_transaction(
+    async def run_transaction[R](
         self,
         function: Callable[[TypedTransaction[T]], Awaitable[R]],
         *,
@@ -413,7 +410,7 @@ class TypedClient(Generic[T]):
 _run_transaction = blocking(TypedClient[Any].run_transaction)
 
 
-class BlockingTypedClient(Blocking[TypedClient[T]]):
+class BlockingTypedClient[T](Blocking[TypedClient[T]]):
     """Blocking version of `TypedClient`, with the same methods.
 
     Created by `Client.typed`; do not construct it directly.
@@ -431,7 +428,7 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
     view = factory(TypedClient[T].view, BlockingTypedView)
     transaction = plain(TypedClient[T].transaction, BlockingTypedTransaction)
 
-    def run_transaction(
+    def run_transaction[R](
         self,
         function: Callable[[BlockingTypedTransaction[T]], R],
         *,

@@ -1,7 +1,6 @@
 """A snapshot whose values a codec converts."""
 
 from collections.abc import AsyncIterator, Iterable
-from typing import Generic, TypeVar
 
 from kvorum._blocking import Blocking, blocking, iterating
 from kvorum._kv.key_dict import KeyDict
@@ -9,10 +8,8 @@ from kvorum._kv.snapshot import Snapshot
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._types import Bytes, Duration
 
-T = TypeVar("T")
 
-
-class TypedSnapshot(Generic[T]):
+class TypedSnapshot[T]:
     """A `Snapshot` that returns application objects.
 
     Created by `TypedClient.snapshot`; do not construct it directly. Each method has the arguments
@@ -112,7 +109,7 @@ class TypedSnapshot(Generic[T]):
         return await self._snapshot.count(first, end, start=start, prefix=prefix, timeout=timeout)
 
 
-class BlockingTypedSnapshot(Blocking[TypedSnapshot[T]]):
+class BlockingTypedSnapshot[T](Blocking[TypedSnapshot[T]]):
     """Blocking version of `TypedSnapshot`, with the same methods.
 
     Created by `BlockingTypedClient.snapshot`; do not construct it directly.

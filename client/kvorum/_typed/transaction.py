@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterable
 from types import TracebackType
-from typing import Generic, Self, SupportsIndex, TypeVar
+from typing import Self, SupportsIndex
 
 from kvorum._blocking import (
     Blocking,
@@ -21,10 +21,8 @@ from kvorum._transactions.transactions import Transaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._types import Bytes, Duration
 
-T = TypeVar("T")
 
-
-class TypedTransaction(Generic[T]):
+class TypedTransaction[T]:
     """A `Transaction` that reads and writes application objects.
 
     Created by `TypedClient.transaction`; do not construct it directly. Each method has the
@@ -198,7 +196,7 @@ class TypedTransaction(Generic[T]):
         self._transaction.finish(job)
 
 
-class BlockingTypedTransaction(BlockingContext[TypedTransaction[T]]):
+class BlockingTypedTransaction[T](BlockingContext[TypedTransaction[T]]):
     """Blocking version of `TypedTransaction`, with the same methods and properties.
 
     Created by `BlockingTypedClient.transaction`; do not construct it directly.

@@ -8,17 +8,15 @@ import json
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 from kvorum._core.scan import Paged
 from kvorum._interrupts import ResumableMap
 from kvorum._types import Bytes, Event, Item, decode_value
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class Codec(Generic[T]):
+class Codec[T]:
     """A pair of functions that convert between application objects and stored values.
 
     Construct it and pass it to `AsyncClient.typed`. `TEXT` and `JSON` are built in. For a pydantic
@@ -61,7 +59,7 @@ JSON: Codec[Any] = Codec(_encode_json, json.loads)
 """The codec for JSON values: dicts, lists, strings, numbers, booleans and None."""
 
 
-class TypedItem(Generic[T]):
+class TypedItem[T]:
     """A key with its decoded value and metadata.
 
     Returned by the reads of `TypedClient`; do not construct it directly.
@@ -103,15 +101,15 @@ class TypedItem(Generic[T]):
         return f"TypedItem({self.raw!r})"
 
 
-def typed_item(raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
+def typed_item[T](raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
     return None if raw is None else TypedItem(raw, codec)
 
 
-def typed_items(items: AsyncIterator[Item], codec: Codec[T]) -> AsyncIterator[TypedItem[T]]:
+def typed_items[T](items: AsyncIterator[Item], codec: Codec[T]) -> AsyncIterator[TypedItem[T]]:
     return converted(items, lambda item: TypedItem(item, codec))
 
 
-def converted(items: AsyncIterator[Any], convert: Callable[[Any], T]) -> AsyncIterator[T]:
+def converted[T](items: AsyncIterator[Any], convert: Callable[[Any], T]) -> AsyncIterator[T]:
     async def pages() -> AsyncIterator[Iterable[T]]:
         assert isinstance(items, Paged)
         async for page in items.pages:
@@ -121,7 +119,7 @@ def converted(items: AsyncIterator[Any], convert: Callable[[Any], T]) -> AsyncIt
     return Paged(pages())
 
 
-class TypedEvent(Generic[T]):
+class TypedEvent[T]:
     """A put or delete with decoded values.
 
     Returned by `TypedWatch`; do not construct it directly.

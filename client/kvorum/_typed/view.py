@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, ValuesView
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from kvorum._blocking import Reopening, attribute, blocking, iterating
 from kvorum._kv.key_dict import KeyMapping
@@ -10,10 +10,8 @@ from kvorum._recipes.view import BlockingView, KeyWithItem, View
 from kvorum._typed.values import Codec, TypedItem
 from kvorum._types import Bytes, Duration, Item
 
-T = TypeVar("T")
 
-
-class TypedView(KeyMapping[TypedItem[T]]):
+class TypedView[T](KeyMapping[TypedItem[T]]):
     """A `View` that maps each key to a `TypedItem`, whose value is decoded by a codec.
 
     Created by `TypedClient.view`; do not construct it directly. Decoded values are cached, so
@@ -117,7 +115,7 @@ class TypedView(KeyMapping[TypedItem[T]]):
         return self._view.changes()
 
 
-class BlockingTypedView(Reopening[TypedView[T]], KeyMapping[TypedItem[T]]):
+class BlockingTypedView[T](Reopening[TypedView[T]], KeyMapping[TypedItem[T]]):
     """Blocking version of `TypedView`, with the same methods and properties.
 
     Created by `BlockingTypedClient.view`; do not construct it directly. The view can change while a

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from types import TracebackType
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from kvorum._blocking import BlockingContext, BlockingIterator, attribute, releasing
 from kvorum._interrupts import ResumableMap
@@ -12,10 +12,8 @@ from kvorum._kv.watch import BlockingWatch, Watch
 from kvorum._typed.values import Codec, TypedEvent, converted
 from kvorum._types import Duration
 
-T = TypeVar("T")
 
-
-class TypedWatch(Generic[T]):
+class TypedWatch[T]:
     """A `Watch` that delivers each change as a `TypedEvent`, whose value is decoded by a codec.
 
     Created by `TypedClient.watch`; do not construct it directly.
@@ -90,7 +88,7 @@ class TypedWatch(Generic[T]):
         return self._watch.stale_for
 
 
-class BlockingTypedWatch(BlockingContext[TypedWatch[T]]):
+class BlockingTypedWatch[T](BlockingContext[TypedWatch[T]]):
     """Blocking version of `TypedWatch`, with the same methods and properties.
 
     Created by `BlockingTypedClient.watch`; do not construct it directly.

@@ -8,15 +8,13 @@ import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Literal, TypeAlias, TypeVar, Union
+from typing import Any, Literal
 
 from kvorum._errors import DecodeError
 from kvorum._interrupts import is_interrupt
 
-T = TypeVar("T")
 
-
-def decode_value(key: bytes, value: bytes, decode: Callable[[bytes], T], subject: str = "") -> T:
+def decode_value[T](key: bytes, value: bytes, decode: Callable[[bytes], T], subject: str = "") -> T:
     """Return `decode(value)`, or raise a `DecodeError` that names `subject` or `key`."""
     try:
         return decode(value)
@@ -239,12 +237,6 @@ class ScanResult:
         return bool(self.next_key)
 
 
-OperationResult: TypeAlias = Union[
-    PutResult, DeleteResult, DeleteRangeResult, ScanResult, Item, int, "TxnResult", None
-]
-"""The result of one txn operation. `Get` gives an `Item` or None; `Increment` gives an int."""
-
-
 @dataclass(frozen=True, slots=True)
 class TxnResult:
     """The result of a txn, an atomic if/then/else request like etcd's Txn.
@@ -263,3 +255,9 @@ class TxnResult:
 
     def __bool__(self) -> bool:
         return self.succeeded
+
+
+OperationResult = (
+    PutResult | DeleteResult | DeleteRangeResult | ScanResult | Item | int | TxnResult | None
+)
+"""The result of one txn operation. `Get` gives an `Item` or None; `Increment` gives an int."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from kvorum._types.membership import Partition
 
@@ -342,7 +342,7 @@ class NodeStatus:
     listens_beyond_loopback: bool = False
     """Whether the node's `listen` address accepts connections from other machines."""
 
-    def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
+    def lags(self, nodes: Iterable[NodeStatus]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.
 
         `GroupStatus.lag` counts only the entries that the node has received, so it can be 0 for a
@@ -406,7 +406,7 @@ class FaultTolerance:
     text: str
 
 
-Severity: TypeAlias = Literal["critical", "warning", "note"]
+type Severity = Literal["critical", "warning", "note"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,7 +73,7 @@ class ArchivedSelection:
                 if count == limit:
                     return
 
-    async def _search(self, index: "Index", name: bytes) -> AsyncIterator[Change]:
+    async def _search(self, index: Index, name: bytes) -> AsyncIterator[Change]:
         from kvorum._archive.change_search import ChangeSearch
 
         def matches(key: bytes) -> bool:
@@ -91,7 +91,7 @@ class ArchivedSelection:
                     change.item.key = change.item.key.removeprefix(self.namespace)
                     yield group, change
 
-    def _uncovered(self, indexes: list["Index"], name: bytes) -> Iterator[str]:
+    def _uncovered(self, indexes: list[Index], name: bytes) -> Iterator[str]:
         """Yield warnings for bounds outside the archive.
 
         A time before the start of the archive is omitted, because `ChangeSearch` reports it.

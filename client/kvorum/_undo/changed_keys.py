@@ -43,7 +43,7 @@ class ChangedKeys:
     """
 
     @classmethod
-    async def read(cls, timeline: Timeline, spans: Iterable[Span], signature: str) -> "ChangedKeys":
+    async def read(cls, timeline: Timeline, spans: Iterable[Span], signature: str) -> ChangedKeys:
         """Read the keys of the `history.Bulk` that has these `spans` and this `signature`."""
         keys: dict[bytes, Written] = {}
         oldest = None

@@ -29,7 +29,7 @@ class TtlClock(NamedTuple):
     @classmethod
     async def read(
         cls, caller: Caller, group: int, key: bytes, timeout: Duration | None
-    ) -> "TtlClock":
+    ) -> TtlClock:
         """Query `group`. The caller needs only the permission to read `key`."""
         # No change is after this revision, so the response has only the page's metadata.
         query = Query(history=HistoryQuery(key=key, after_revision=INT64_MAX))

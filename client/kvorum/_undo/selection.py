@@ -3,7 +3,6 @@
 import os
 import re
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
 
 from kvorum._errors import InvalidRequest
 from kvorum._kv.timeline import key_or_prefix
@@ -11,7 +10,7 @@ from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, as_key, glob_of
 from kvorum._types import Bytes
 
 WRITES = ("restore", "change", "delete")
-Patterns: TypeAlias = Bytes | Iterable[Bytes] | None
+type Patterns = Bytes | Iterable[Bytes] | None
 
 
 class RevertSelection:

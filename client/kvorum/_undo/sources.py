@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from datetime import datetime
 from functools import partial
-from typing import BinaryIO, NamedTuple, TypeAlias
+from typing import BinaryIO, NamedTuple
 
 from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._io.caller import Caller
@@ -20,7 +20,7 @@ from kvorum._undo.selection import RevertSelection
 from kvorum_proto.runtime.threads import in_daemon_thread
 from kvorum_proto.text.times import RelativeTime, from_microseconds, to_microseconds
 
-ReadProgress: TypeAlias = Callable[[str, int, int | None], object]
+type ReadProgress = Callable[[str, int, int | None], object]
 
 
 class SourceTarget(NamedTuple):

@@ -27,7 +27,7 @@ def read_lost_nodes(data: Path) -> frozenset[str]:
     """Return the excluded nodes, or an empty set if `data` has no readable record."""
     try:
         return frozenset(map(str, json.loads((data / FILE).read_bytes())["lost"]))
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return frozenset()
 
 

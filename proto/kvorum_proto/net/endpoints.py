@@ -16,7 +16,7 @@ the same syntax.
 import re
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from kvorum_proto.text.stray_characters import QUOTES
 
@@ -48,7 +48,7 @@ class DnsName:
         return f"{self.kind}://{self.server}/{self.name}{port}"
 
 
-Endpoint: TypeAlias = str | DnsName
+type Endpoint = str | DnsName
 
 
 @dataclass(frozen=True, slots=True)

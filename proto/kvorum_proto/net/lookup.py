@@ -120,7 +120,7 @@ async def _host(resolver: Resolver, target: Name, service: Found) -> Hosts:
         return hosts, min(rows.ttl for rows in additional_rows)
     try:
         return await _hosts(resolver, target, is_system=False)
-    except (NXDOMAIN, NoAnswer, NoNameservers):
+    except NXDOMAIN, NoAnswer, NoNameservers:
         return (_text(target),), UNLIMITED
     except DNSException:
         return (), UNLIMITED

@@ -248,7 +248,7 @@ def _read(path: str) -> bytes:
         raise TlsError(f"cannot read {printable(path)}: {error.strerror}") from None
 
 
-def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
+def _context(files: TlsFiles, protocol: ssl._SSLMethod) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     # A client offers only the frame protocol, which is the first one.

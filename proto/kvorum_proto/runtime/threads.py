@@ -9,12 +9,10 @@ import socket
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-async def in_thread(call: Callable[[], T]) -> T:
+async def in_thread[T](call: Callable[[], T]) -> T:
     """Return the result of `call`, like ``asyncio.to_thread``."""
     try:
         result = asyncio.get_running_loop().run_in_executor(None, call)
@@ -23,7 +21,7 @@ async def in_thread(call: Callable[[], T]) -> T:
     return await result
 
 
-async def in_daemon_thread(call: Callable[[], T]) -> T:
+async def in_daemon_thread[T](call: Callable[[], T]) -> T:
     """Return the result of `call`, which runs in a daemon thread if one can be started.
 
     Unlike with a pool, a call that hangs does not delay the exit.
@@ -40,7 +38,7 @@ async def in_daemon_thread(call: Callable[[], T]) -> T:
 
     try:
         threading.Thread(target=run, name="kvorum blocking call", daemon=True).start()
-    except RuntimeError:  # Python 3.12 starts no threads during shutdown
+    except RuntimeError:  # the process is at its limit of threads, or Python is finalizing
         run()
     return await asyncio.wrap_future(result)
 

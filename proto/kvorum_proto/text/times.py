@@ -62,9 +62,9 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
             # If the local time occurs twice, `fold` selects the instant. `datetime.now()` sets it.
             return _local_times(moment)[moment.fold]
         return moment.astimezone()
-    except (_ClockChange, AmbiguousDuration):
+    except _ClockChange, AmbiguousDuration:
         raise
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError(
             f"{value!r} is not a time; give one such as '10m ago', 14:05, 'yesterday 17:00', "
             "2026-03-01T12:00:00Z or @1772366400"

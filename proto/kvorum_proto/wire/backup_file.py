@@ -36,13 +36,11 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import BinaryIO, NamedTuple, TypeVar
+from typing import BinaryIO, NamedTuple
 
 from google.protobuf.message import DecodeError, Message
 
 from kvorum_proto.backup_pb2 import BackupCount, BackupGroup, BackupHeader, BackupTrailer
-
-Parsed = TypeVar("Parsed", bound=Message)
 
 FORMAT = 2
 """Increment this when the format changes, so that older releases reject the file. A golden file in
@@ -349,7 +347,7 @@ class BlockReader:
             length -= len(piece)
             yield piece
 
-    def _parsed(self, kind: type[Parsed], payload: bytes, start: int) -> Parsed:
+    def _parsed[Parsed: Message](self, kind: type[Parsed], payload: bytes, start: int) -> Parsed:
         try:
             return kind.FromString(payload)
         except DecodeError:
@@ -543,7 +541,7 @@ def _trailer_end(file: BinaryIO, size_bytes: int) -> int:
         kind, _, length = BLOCK_HEAD.unpack(file.read(BLOCK_HEAD.size))
         offset += BLOCK_HEAD.size + length + DIGEST_BYTES
         if kind == BlockKind.TRAILER:
-            return offset
+            return int(offset)
         if not length:  # corruption; a file of zeros would be read in tiny steps
             break
     return size_bytes

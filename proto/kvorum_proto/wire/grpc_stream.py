@@ -7,7 +7,7 @@ the same, except that with gRPC the connecting side cannot send a reason when it
 import asyncio
 import contextlib
 import ssl
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -50,8 +50,8 @@ CONNECTION_LOST_STATUSES = (
 )
 """The statuses that gRPC or a proxy generates when the connection is lost."""
 
-Call: TypeAlias = grpc.aio.StreamStreamCall[Any, Any]
-ChannelOptions: TypeAlias = tuple[tuple[str, str | int], ...]
+type Call = grpc.aio.StreamStreamCall[Any, Any]
+type ChannelOptions = tuple[tuple[str, str | int], ...]
 
 
 class GrpcStream:
@@ -67,7 +67,7 @@ class GrpcStream:
         """Return the next frame, or None after a clean end. Raise StreamBroken on failure."""
         try:
             frame = await self._call.read()
-        except (grpc.RpcError, asyncio.InvalidStateError):
+        except grpc.RpcError, asyncio.InvalidStateError:
             raise await self._reason() from None
         if isinstance(frame, bytes):
             return frame
@@ -79,7 +79,7 @@ class GrpcStream:
         """Send a frame, waiting under backpressure. Raise StreamBroken if the RPC has ended."""
         try:
             await self._call.write(frame)
-        except (grpc.RpcError, asyncio.InvalidStateError):
+        except grpc.RpcError, asyncio.InvalidStateError:
             raise await self._reason() from None
 
     async def _reason(self) -> StreamBroken:

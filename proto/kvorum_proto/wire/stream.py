@@ -25,7 +25,7 @@ import ssl
 import struct
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from aiohappyeyeballs import start_connection
 
@@ -62,7 +62,6 @@ END = 1 << 31
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert and of a TLS handshake."""
 
-AnyProtocol = TypeVar("AnyProtocol", bound=asyncio.BaseProtocol)
 
 ROUND_TRIP = struct.Struct("=68xI")
 """The position of the smoothed round-trip time, in microseconds, in Linux's ``tcp_info``."""
@@ -407,7 +406,7 @@ def round_trip_seconds(transport: asyncio.BaseTransport) -> float | None:
     return float(ROUND_TRIP.unpack(known)[0]) / 1_000_000
 
 
-def _wake(waiting: "asyncio.Future[None] | None") -> None:
+def _wake(waiting: asyncio.Future[None] | None) -> None:
     if waiting is not None and not waiting.done():
         waiting.set_result(None)
 
@@ -473,7 +472,7 @@ async def speaks_tls(address: str) -> bool:
     return True
 
 
-async def _connect(
+async def _connect[AnyProtocol: asyncio.BaseProtocol](
     address: str,
     make: Callable[[], AnyProtocol],
     tls: Tls | None,
@@ -508,7 +507,7 @@ async def _connect(
     return transport, protocol
 
 
-async def _reach(
+async def _reach[AnyProtocol: asyncio.BaseProtocol](
     host: str,
     port: int,
     make: Callable[[], AnyProtocol],

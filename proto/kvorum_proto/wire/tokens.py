@@ -45,7 +45,7 @@ class TokenRange:
     last: int
 
     @classmethod
-    def of_partition(cls, number: int, partitions: int) -> "TokenRange":
+    def of_partition(cls, number: int, partitions: int) -> TokenRange:
         """Return the range of the zero-based partition `number` of `partitions`.
 
         All ranges have equal size, except that the last one also gets the remainder.

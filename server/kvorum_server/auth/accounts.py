@@ -6,7 +6,7 @@ set of roles permits.
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Self, TypeVar
+from typing import Self
 
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.command_pb2 import (
@@ -27,9 +27,6 @@ from kvorum_proto.levels import COLON_NAMES_LEVEL, FEATURE_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import TO_THE_END
-
-M = TypeVar("M", User, Role, AuthState)
-
 
 CAPABILITIES = ("members", "backup", "users", "status")
 
@@ -382,7 +379,7 @@ def _without(user: User, role: str) -> User:
     return user
 
 
-def _copy(message: M) -> M:
+def _copy[M: (User, Role, AuthState)](message: M) -> M:
     copy = type(message)()
     copy.CopyFrom(message)
     return copy

@@ -27,7 +27,7 @@ class Candidate:
 
     __slots__ = ("connection_lost", "core", "is_pre_vote", "next_term", "tally", "votes")
 
-    def __init__(self, core: "ConsensusCore", *, is_pre_vote: bool, connection_lost: bool) -> None:
+    def __init__(self, core: ConsensusCore, *, is_pre_vote: bool, connection_lost: bool) -> None:
         self.core = core
         self.is_pre_vote = is_pre_vote
         self.connection_lost = connection_lost

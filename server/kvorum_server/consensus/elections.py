@@ -57,7 +57,7 @@ class Elections(Protocol):
         """Return a response that grants the vote for `term`. `log` is the voter's own log."""
         ...
 
-    def elected(self, core: "ConsensusCore", votes: Mapping[ReplicaId, VoteResponse]) -> None:
+    def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
         """Handle a won election. With Raft, become the leader immediately. With Multi-Paxos, first
         fetch any missing log entries from a voter.
         """
@@ -69,7 +69,7 @@ class Voter:
 
     __slots__ = ("core", "elections")
 
-    def __init__(self, core: "ConsensusCore", elections: Elections) -> None:
+    def __init__(self, core: ConsensusCore, elections: Elections) -> None:
         self.core = core
         self.elections = elections
 

@@ -32,7 +32,7 @@ class ReplicaHealth:
 
     __slots__ = ("_core", "_followers")
 
-    def __init__(self, core: "ConsensusCore", followers: dict[ReplicaId, Progress]) -> None:
+    def __init__(self, core: ConsensusCore, followers: dict[ReplicaId, Progress]) -> None:
         self._core = core
         self._followers = followers
 

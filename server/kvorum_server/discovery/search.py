@@ -159,5 +159,5 @@ async def belongs_to_cluster(address: str, dialler: NodeDialler) -> bool:
         # that name. This node must then wait to be added again instead of bootstrapping another
         # cluster.
         return broken.status == "PERMISSION_DENIED"
-    except (TimeoutError, DecodeError):
+    except TimeoutError, DecodeError:
         return False

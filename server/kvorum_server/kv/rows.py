@@ -182,7 +182,7 @@ def events_end(row: bytes) -> int:
     return end - length
 
 
-def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
+def events(row: bytes) -> list[tuple[int, bytes, bytes]]:
     """Return the (previous, key, version) of each event in `row`, in order."""
     found = []
     offset = EVENT_ROW.size

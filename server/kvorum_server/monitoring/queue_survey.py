@@ -81,7 +81,7 @@ class QueueSurveyor:
 
     def _start(
         self, backend: Backend, name: bytes, prefix: RecipeKey
-    ) -> "asyncio.Task[QueueInfo | None]":
+    ) -> asyncio.Task[QueueInfo | None]:
         read = self._reads[name] = asyncio.create_task(self._read(backend, name, prefix))
         read.add_done_callback(lambda _: self._reads.pop(name))
         return read
@@ -92,7 +92,7 @@ class QueueSurveyor:
                 with backend.embedded() as client:
                     queue = Inspection(client._recipes, Keys(prefix), READ_SECONDS, max_staleness=0)
                     return await queue.summary(name)
-        except (KvorumError, ValueError):  # a user can store malformed keys in its own queue
+        except KvorumError, ValueError:  # a user can store malformed keys in its own queue
             return None
 
 

@@ -83,9 +83,7 @@ class WatchManager:
     `replicas` is not copied, so later changes are visible.
     """
 
-    def __init__(
-        self, config: Config, replicas: Mapping[GroupId, "Replica"], access: Access
-    ) -> None:
+    def __init__(self, config: Config, replicas: Mapping[GroupId, Replica], access: Access) -> None:
         self._config = config
         self._access = access
         self._checked_version = access.version

@@ -43,7 +43,7 @@ class Certificates:
             if current != self._parsed:
                 self._validity = _parse(*current)
                 self._parsed = current
-        except (OSError, ValueError):  # the file is being replaced; `Tls` logs the reason
+        except OSError, ValueError:  # the file is being replaced; `Tls` logs the reason
             return self._validity
         return self._validity
 

@@ -200,7 +200,7 @@ class HttpServer:
             check_connected(request)
         try:
             return await handler(request)
-        except (web.HTTPException, ConnectionError):
+        except web.HTTPException, ConnectionError:
             raise
         except Exception as error:  # noqa: BLE001 - a failed page must not stop the node
             self._log.error("page failed", path=request.path, reason=repr(error))

@@ -18,7 +18,7 @@ class LastBackups(BackupTimes):
         try:
             known = json.loads(self._path.read_text("utf-8"))
             self.of = {int(group): float(moment) for group, moment in known.items()}
-        except (OSError, ValueError, AttributeError, TypeError):
+        except OSError, ValueError, AttributeError, TypeError:
             return
 
     def note(self, group: GroupId, moment: float) -> None:

@@ -3,13 +3,10 @@
 import asyncio
 import signal
 from collections.abc import Callable, Coroutine
-from typing import TypeVar
 
 from kvorum_server.api.backend.backends import Backends
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import Server
-
-T = TypeVar("T")
 
 POLL_SECONDS = 0.01
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -48,7 +45,7 @@ async def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def unless_stopped(work: Coroutine[None, None, T]) -> T | None:
+async def unless_stopped[T](work: Coroutine[None, None, T]) -> T | None:
     """Return the result of `work`, or None if the process receives a stop signal first."""
     loop = asyncio.get_running_loop()
     task = loop.create_task(work)

@@ -196,7 +196,7 @@ def _is_intact(data: Path, recovered: Recovered, damage: StorageError) -> bool:
         with mirrored_with_repairs(data / STATE_DIRECTORY, data) as engine:
             _check_checkpoints(engine, recovered)
             return all(is_readable(engine, space) for space in engine.spaces())
-    except (EngineDamage, DamagedRows, StateDamaged):
+    except EngineDamage, DamagedRows, StateDamaged:
         return False
 
 

@@ -42,7 +42,7 @@ IS_COMPILED = is_compiled()
 PAGE_BYTES = resource.getpagesize()
 
 
-def node_status(node: "Node", request: StatusRequest | None = None) -> StatusResponse:
+def node_status(node: Node, request: StatusRequest | None = None) -> StatusResponse:
     core = node.core
     manager = node.core.manager
     bootstrap = manager.bootstrap
@@ -101,7 +101,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
     return status
 
 
-def add_archives(status: StatusResponse, manager: "ReplicaManager") -> None:
+def add_archives(status: StatusResponse, manager: ReplicaManager) -> None:
     """Add the state of each continuous backup at ``status.wall_time``, and the lag of the one that
     is furthest behind relative to its interval.
     """
@@ -124,14 +124,14 @@ def add_archives(status: StatusResponse, manager: "ReplicaManager") -> None:
     status.archive_interval_seconds = worst.interval_seconds
 
 
-def _add_limits(status: StatusResponse, node: "Node") -> None:
+def _add_limits(status: StatusResponse, node: Node) -> None:
     status.limits.extend(cluster_usage(node.core.manager))
     for name, pools in node.usage().items():
         used, limit = max(pools, key=lambda pool: pool[0] / pool[1])
         status.limits.add(name=name, limit=min(limit, UINT64_MAX), used=used)
 
 
-def cluster_usage(manager: "ReplicaManager") -> list[LimitUsage]:
+def cluster_usage(manager: ReplicaManager) -> list[LimitUsage]:
     """Return each cluster limit and its use in the fullest partition that this node leads. While a
     limit is being raised, a partition that still has the old value takes precedence.
 
@@ -156,13 +156,13 @@ def cluster_usage(manager: "ReplicaManager") -> list[LimitUsage]:
     return found
 
 
-def _add_storage_quota(status: StatusResponse, node: "Node") -> None:
+def _add_storage_quota(status: StatusResponse, node: Node) -> None:
     status.storage_quota_bytes = node.config.storage_quota_bytes
     status.storage_used_bytes = node.core.engine.data_size().file_bytes
     status.storage_quota_exceeded = node.core.manager.space.is_over_quota
 
 
-def _add_security(status: StatusResponse, node: "Node") -> None:
+def _add_security(status: StatusResponse, node: Node) -> None:
     if restore_alarm := node.core.peers.restore_alarm():
         status.alarms.append(restore_alarm)
     if renewal_alarm := node.certificates.alarm():
@@ -182,7 +182,7 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
         status.alarms.append(alarm)
 
 
-def member_statuses(node: "Node") -> list[MemberStatus]:
+def member_statuses(node: Node) -> list[MemberStatus]:
     """Return the status of each member, and then of each added node that has not joined yet."""
     manager = node.core.manager
     round_trips = node.round_trips()
@@ -221,7 +221,7 @@ def member_statuses(node: "Node") -> list[MemberStatus]:
     return members + expected
 
 
-def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | None:
+def backup_header(manager: ReplicaManager, version: str) -> BackupHeader | None:
     """Return the backup header for this cluster, or None if the node has no cluster."""
     bootstrap = manager.bootstrap
     if bootstrap is None:
@@ -239,7 +239,7 @@ def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | Non
     )
 
 
-def alarms(manager: "ReplicaManager", waiting_reason: str) -> list[str]:
+def alarms(manager: ReplicaManager, waiting_reason: str) -> list[str]:
     """Return the node's alarms. `waiting_reason` applies while the node has no cluster."""
     found = []
     if manager.disk_full:

@@ -22,7 +22,7 @@ class Turns:
         core: NodeCore,
         instruments: Instruments,
         slow_requests: SlowRequests,
-        stopped: "asyncio.Future[int]",
+        stopped: asyncio.Future[int],
         fail: Callable[[BaseException], None],
         write_audit: Callable[[Sequence[AuditRecord]], None],
         close_revoked: Callable[[], None],

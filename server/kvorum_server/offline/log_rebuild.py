@@ -70,7 +70,7 @@ FREE_BYTES = 1 << 20
 """The unused space at the end of the new segment."""
 
 
-def usable_log(data: Path, disk: FileDisk | ReadOnlyDisk) -> tuple[LogCheck, "RebuiltLog | None"]:
+def usable_log(data: Path, disk: FileDisk | ReadOnlyDisk) -> tuple[LogCheck, RebuiltLog | None]:
     """Return the contents of the log in `disk`, and None if that log is intact.
 
     Otherwise return the contents of a derived log, and that log. Raise ToolError if too little is

@@ -41,7 +41,7 @@ class EntryName:
     checksum: int
 
     @classmethod
-    def parse(cls, word: str) -> "EntryName":
+    def parse(cls, word: str) -> EntryName:
         """Parse ``GROUP:INDEX:CHECKSUM``.
 
         >>> EntryName.parse("1:17:00c0ffee")
@@ -132,7 +132,7 @@ def _prompt(prompt: str) -> str:
     """Return the operator's input, or an empty string on end of file or Ctrl-C."""
     try:
         return input(prompt)
-    except (EOFError, KeyboardInterrupt):
+    except EOFError, KeyboardInterrupt:
         return ""
 
 

@@ -13,7 +13,6 @@ import struct
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import groupby
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -94,8 +93,6 @@ from kvorum_server.storage.rows import (
     table_prefix,
     unescape,
 )
-
-M = TypeVar("M", bound=Message)
 
 PROGRESS_ROWS = 10_000
 """The number of rows between progress reports."""
@@ -730,7 +727,7 @@ def _parses(message: type[Message]) -> Callable[[bytes, bytes], None]:
     return check
 
 
-def _parsed(message: type[M], row: bytes) -> M:
+def _parsed[M: Message](message: type[M], row: bytes) -> M:
     try:
         return message.FromString(row)
     except DecodeError:

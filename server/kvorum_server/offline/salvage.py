@@ -106,7 +106,7 @@ class _Rows(NamedTuple):
 @contextmanager
 def salvaged(
     data: Path, check: LogCheck, bootstrap: Bootstrap, donors: Sequence[Path]
-) -> Iterator["Salvage"]:
+) -> Iterator[Salvage]:
     """Assemble the states of the stopped node in `data`, whose log is `check`.
 
     The replicas of `check` then describe the salvaged states. Raise ToolError if a donor is
@@ -550,7 +550,7 @@ class Salvage:
             replica = replace(log, space=copy.replica.space)
             try:
                 rows = rows_at(copy.engine, self._bootstrap, replica, last_entry(log).index)
-            except (EngineDamage, DamagedRows):
+            except EngineDamage, DamagedRows:
                 continue
             prefix = space_prefix(space)
             self.engine.write({prefix + key[SPACE_BYTES:]: row for key, row in rows.changes()})

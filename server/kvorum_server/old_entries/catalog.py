@@ -147,7 +147,7 @@ class OldCatalog(CatalogMachine):
         else:
             super()._change(submission, index)
 
-    def _old_roster(self) -> "OldRoster":
+    def _old_roster(self) -> OldRoster:
         """Return a roster that changes the tables of ``roster`` in place."""
         roster = self.roster
         return OldRoster(

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from functools import cache
 from hashlib import blake2b
 from struct import Struct
-from typing import TypeVar
 
 from kvorum_proto.wire.tokens import TOKENS
 from kvorum_server.types import GroupId, NodeId
@@ -34,8 +33,6 @@ _DIGEST = Struct(">8Q")
 
 Move = tuple[GroupId, NodeId, NodeId]
 """The transfer of a group's replica or leadership, as (group, source node, target node)."""
-
-K = TypeVar("K")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +74,7 @@ def distance(token: int, node: RingNode) -> float:
     return (point - token) % TOKENS / node.weight
 
 
-def divide_by_weight(
+def divide_by_weight[K](
     total: float, weights: Mapping[K, int], capacity: Mapping[K, float]
 ) -> dict[K, float]:
     """Split `total` among the keys of `weights` in proportion to their weights, and return the

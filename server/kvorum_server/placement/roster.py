@@ -51,7 +51,7 @@ class Roster:
     """The actual members of each group, as last reported by its leader."""
 
     @classmethod
-    def from_bootstrap(cls, bootstrap: Bootstrap) -> "Roster":
+    def from_bootstrap(cls, bootstrap: Bootstrap) -> Roster:
         roster = cls()
         for number, initial in enumerate(bootstrap.members, 1):
             roster.members[initial.identity] = MemberInfo(

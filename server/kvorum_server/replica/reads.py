@@ -18,7 +18,7 @@ until the key is deleted (``kv/commands/overdue.py``).
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kvorum_proto.command_pb2 import BUSY, LOCKED, HistoryResult, Query, Result, Txn
 from kvorum_server.config.options import Config
@@ -84,10 +84,7 @@ class PendingRead:
         return seconds
 
 
-Item = TypeVar("Item")
-
-
-class RoundRobin(Generic[Item]):
+class RoundRobin[Item]:
     """One FIFO queue of items per client connection. The queues take turns to supply the next item.
 
     A client that queues thousands of scans therefore cannot starve other clients.
@@ -304,7 +301,7 @@ class ReadQueue:
             return True
         return self._ranges.is_ready and not self._ranges_ahead.is_waiting()
 
-    def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
+    def _enqueue(self, queries: list[Waiting], responses: ReadResponses) -> None:
         """Queue `queries` for execution. Every entry that they must see must be applied."""
         budget = responses.budget
         points = self._points
@@ -320,7 +317,7 @@ class ReadQueue:
             else:
                 points.put(connection, request, read)
 
-    def _run_point_reads(self, responses: "ReadResponses") -> None:
+    def _run_point_reads(self, responses: ReadResponses) -> None:
         budget = responses.budget
         points = self._points
         ahead = self._points_ahead
@@ -344,14 +341,14 @@ class ReadQueue:
         connection: int,
         request: int,
         read: PendingRead,
-        responses: "ReadResponses",
+        responses: ReadResponses,
     ) -> None:
         responses.budget.points -= 1
         outcome = self._points_ahead.read(read.query, last_index=0)
         assert isinstance(outcome, Result), "a get runs in one step"
         self._finish(connection, request, read, outcome, responses)
 
-    def _advance_ranges(self, responses: "ReadResponses") -> None:
+    def _advance_ranges(self, responses: ReadResponses) -> None:
         """Run one step of each query in ``_ranges``, within the turn's budget."""
         replica = self._replica
         budget = responses.budget
@@ -408,7 +405,7 @@ class ReadQueue:
         request: int,
         read: PendingRead,
         result: Result,
-        responses: "ReadResponses",
+        responses: ReadResponses,
     ) -> None:
         """Respond with `result`, unless the query can wait for a lock or an expiry."""
         is_blocked = result.HasField("error") and result.error.code in (LOCKED, BUSY)

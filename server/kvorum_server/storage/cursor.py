@@ -6,7 +6,6 @@ of unfinished scans.
 """
 
 from collections.abc import Callable, Iterator
-from typing import TypeAlias
 
 from rocksdict import RdictIter
 
@@ -15,8 +14,8 @@ from kvorum_server.storage.gaps import Gaps
 TOMBSTONES_MAX = 100
 """The longest run of tombstones that is cheap to step over. Later scans jump over a longer one."""
 
-Row: TypeAlias = tuple[bytes, bytes]
-Present: TypeAlias = Callable[[], Gaps | None]
+type Row = tuple[bytes, bytes]
+type Present = Callable[[], Gaps | None]
 """Returns the empty key ranges that a scan may skip (see ``gaps.py``). Returns None after a write,
 because the gaps may no longer match the scan's view.
 """

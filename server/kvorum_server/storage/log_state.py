@@ -75,7 +75,7 @@ class ReplicaState:
         return head + self.configuration.encode()
 
     @classmethod
-    def decode(cls, replica: ReplicaId, body: bytes) -> "ReplicaState":
+    def decode(cls, replica: ReplicaId, body: bytes) -> ReplicaState:
         """Decode the body of a REPLICA_STATE record. Raise CorruptRecord if it is invalid."""
         try:
             space, term, vote, commit, *rest = _REPLICA_STATE.unpack_from(body)
@@ -255,7 +255,7 @@ class LogState:
         return frames
 
     @classmethod
-    def from_frames(cls, frames: Sequence[Frame]) -> "LogState":
+    def from_frames(cls, frames: Sequence[Frame]) -> LogState:
         """Decode the result of :meth:`frames`. Raise CorruptRecord if it is invalid."""
         result = cls(identity=0, boot=0)
         for kind, group, replica, body in frames:

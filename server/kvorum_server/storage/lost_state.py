@@ -104,7 +104,7 @@ def stored_meta(rows: RowSource, space: int) -> MetaRow | None:
     try:
         row = rows.get(MetaRow.key(space))
         return None if row is None else MetaRow.decode(space, row)
-    except (EngineDamage, DamagedRows):
+    except EngineDamage, DamagedRows:
         return None
 
 

@@ -16,7 +16,7 @@ def read_pending(data: Path) -> PendingRestore | None:
     """Return the pending restore in `data`, if any. Raise DirectoryUnusable."""
     try:
         return PendingRestore.FromString((data / FILE).read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise DirectoryUnusable(str(data), error.strerror or str(error)) from error

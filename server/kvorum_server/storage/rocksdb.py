@@ -258,10 +258,10 @@ class RocksEngine:
         if self._space.is_holding:
             self._space.count_held(rows)
 
-    def snapshot(self) -> "RocksSnapshot":
+    def snapshot(self) -> RocksSnapshot:
         return RocksSnapshot(self, self._unpinned)
 
-    def bulk_snapshot(self) -> "RocksSnapshot":
+    def bulk_snapshot(self) -> RocksSnapshot:
         snapshot = self.snapshot()
         self._unpinned.discard(snapshot)
         snapshot.pin(self._cursor(), self._cursor(is_bulk=True))
@@ -517,7 +517,7 @@ class RocksSnapshot:
 
     clock = staticmethod(time.perf_counter)
 
-    def __init__(self, engine: RocksEngine, unpinned: "WeakSet[RocksSnapshot]") -> None:
+    def __init__(self, engine: RocksEngine, unpinned: WeakSet[RocksSnapshot]) -> None:
         self._engine = engine
         self._unpinned = unpinned
         self._cursor: Cursor | None = None

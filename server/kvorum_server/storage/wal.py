@@ -126,7 +126,7 @@ class WriteAheadLog:
     @classmethod
     def open(
         cls, disk: Disk, *, segment_bytes: int, new_identity: Callable[[], int]
-    ) -> tuple["WriteAheadLog", Recovered]:
+    ) -> tuple[WriteAheadLog, Recovered]:
         """Open or create the log in `disk`, and durably count this start of the node.
 
         Raise WalDamage, NewerFormat, DiskFailure, or NoSpaceLeft if the disk is too full to start.

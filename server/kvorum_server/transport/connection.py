@@ -49,7 +49,7 @@ class Connection:
         unauthenticated: UnauthenticatedConnections,
         tls_policy: TlsPolicy,
         drop: Callable[[], object],
-        on_end: Callable[["Connection"], object] = lambda _: None,
+        on_end: Callable[[Connection], object] = lambda _: None,
     ) -> None:
         # The address is a parameter because it cannot be read from the socket after a disconnect.
         self.caller = RemoteCaller(written(name))

@@ -9,12 +9,9 @@ simulator uses virtual time.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item")
 
 
-class QueuedStream(ABC, Generic[Item]):
+class QueuedStream[Item](ABC):
     __slots__ = ("_is_write_requested", "_items", "is_closed", "waiting_bytes", "wake")
 
     def __init__(self) -> None:
@@ -80,7 +77,7 @@ class QueuedStream(ABC, Generic[Item]):
     def frames(self) -> Iterable[bytes]:
         """Empty the queue, and return its items as frames, possibly lazily."""
 
-    def written(self) -> None:
+    def written(self) -> None:  # noqa: B027 - overriding it is optional
         """Called after the frames have been written."""
 
 

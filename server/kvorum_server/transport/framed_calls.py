@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
-from typing import NoReturn, TypeAlias
+from typing import NoReturn
 
 from kvorum_proto.command_pb2 import Error
 from kvorum_proto.wire.relay import PEER_RELAY, RELAY
@@ -26,7 +26,7 @@ from kvorum_server.transport.status import Aborted, Status
 from kvorum_server.transport.tls_policy import PEER_SERVICE
 from kvorum_server.transport.waiting import wait_for_any
 
-Handler: TypeAlias = Callable[[ServicerContext], Awaitable[None]]
+type Handler = Callable[[ServicerContext], Awaitable[None]]
 
 BACKUP_METHODS = ("Cluster/Backup", RELAY, PEER_RELAY)
 """The methods that may carry a backup."""

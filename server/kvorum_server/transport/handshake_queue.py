@@ -7,7 +7,6 @@ Only starts are limited, so a stalled handshake delays no other.
 import asyncio
 import select
 import socket
-from typing import TypeAlias
 
 from kvorum_proto.net.tls import NODE_MARKER
 
@@ -15,7 +14,7 @@ STARTS_PER_ITERATION = 2
 """The limit for clients, and separately for nodes, because any caller can claim to be a node."""
 HANG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
 
-Waiting: TypeAlias = dict[str, dict[socket.socket, None]]
+type Waiting = dict[str, dict[socket.socket, None]]
 """Sockets by source network. Both levels are ordered by their latest arrival."""
 
 
@@ -27,7 +26,7 @@ class HandshakeQueue:
         """Each socket's queue, its source network, and the future that :meth:`add` returned."""
         self._is_scheduled = False
 
-    def add(self, accepted: socket.socket, network: str, hello: bytes) -> "asyncio.Future[bool]":
+    def add(self, accepted: socket.socket, network: str, hello: bytes) -> asyncio.Future[bool]:
         """Queue a socket whose first bytes are `hello`. The result is True when its handshake may
         start, or False if the connection has ended.
         """

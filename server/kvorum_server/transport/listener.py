@@ -56,7 +56,7 @@ class PortInUse(StorageError):
 class End(Protocol):
     """The node's end of an open connection of any protocol, which is closed at shutdown."""
 
-    lost: "asyncio.Future[None]"
+    lost: asyncio.Future[None]
 
     async def close(self) -> None:
         """Close the connection immediately, and wait until it is closed."""
@@ -149,13 +149,13 @@ class Listener:
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         return task
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         """Forget `task`. An exception in it is a programming error, and stops the node."""
         self._tasks.discard(task)
         self._opening.discard(task)
@@ -173,7 +173,7 @@ class Listener:
         for _ in range(ACCEPT_BATCH):
             try:
                 accepted, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError:
                 loop = asyncio.get_running_loop()
@@ -326,6 +326,6 @@ async def _peek(connection: socket.socket) -> bytes:
     return connection.recv(PEEK_BYTES, socket.MSG_PEEK)
 
 
-def _resolve(waiting: "asyncio.Future[None]") -> None:
+def _resolve(waiting: asyncio.Future[None]) -> None:
     if not waiting.done():
         waiting.set_result(None)

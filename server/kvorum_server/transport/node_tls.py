@@ -3,7 +3,7 @@
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
 from kvorum_proto.net.certificate_names import Names, names_in, node_host
 from kvorum_proto.net.tls import ANY_NODE, Tls, TlsError, TlsFiles, reason_of
@@ -35,7 +35,7 @@ async def _dial_grpc(address: str, method: str, **options: Any) -> AnyStream:
     return await grpc_stream.dial(address, method, **options)
 
 
-Dial: TypeAlias = Callable[..., Awaitable[AnyStream]]
+type Dial = Callable[..., Awaitable[AnyStream]]
 DIALS: Mapping[str, Dial] = {"frames": stream.dial, "grpc": _dial_grpc}
 """The function that opens a stream, for each value of the option ``peer_transport``."""
 

@@ -7,14 +7,12 @@ import asyncio
 import contextvars
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from kvorum_server.transport.pacing import Lane
 
-T = TypeVar("T")
 
-
-class Paced(Generic[T]):
+class Paced[T]:
     """Awaits `work`, and waits in `lane` before each of its steps if the slice is used up."""
 
     __slots__ = ("_lane", "_work")

@@ -58,7 +58,7 @@ class Pacer:
         finally:
             self.end_step()
 
-    def add_lane(self, lane: "Lane") -> None:
+    def add_lane(self, lane: Lane) -> None:
         self._lanes.append(lane)
         self._schedule()
 
@@ -78,7 +78,7 @@ class Pacer:
                 self._remaining_seconds = 0.0  # time remains if a step has raised an exception
                 self._schedule()
 
-    def _run_lane(self, lane: "Lane") -> None:
+    def _run_lane(self, lane: Lane) -> None:
         try:
             while lane.steps and self._remaining_seconds > 0:
                 self.run_now(lane.steps.popleft())

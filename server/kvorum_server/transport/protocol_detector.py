@@ -34,7 +34,7 @@ class Opening:
     token: str = ""
 
     @classmethod
-    def parse(cls, line: bytes) -> "Opening":
+    def parse(cls, line: bytes) -> Opening:
         """Parse `line`, which has no line terminator.
 
         >>> Opening.parse(b"kvorum/1 KV/Session abc")

@@ -2,7 +2,6 @@
 
 import enum
 from collections.abc import Sequence
-from typing import TypeAlias
 
 ERROR_KEY = "kvorum-error"
 """Trailing metadata key for the error code.
@@ -10,7 +9,7 @@ ERROR_KEY = "kvorum-error"
 If it is present, the request had no effect, unless the code indicates an unknown outcome.
 """
 
-Metadata: TypeAlias = Sequence[tuple[str, str]]
+type Metadata = Sequence[tuple[str, str]]
 
 
 class Status(enum.Enum):

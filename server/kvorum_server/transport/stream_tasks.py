@@ -10,7 +10,7 @@ messages go through the tasks.
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 from kvorum_proto.wire.stream import Stream
 from kvorum_server.transport.context import Transport
@@ -20,7 +20,7 @@ from kvorum_server.transport.http2.task_call import TaskCall
 from kvorum_server.transport.waiting import wait_for_any
 from kvorum_server.transport.wakeup import Wakeup
 
-Direct: TypeAlias = Stream | FramedCall | TaskCall
+Direct = Stream | FramedCall | TaskCall
 """The transports that bypass the tasks."""
 
 
@@ -71,5 +71,5 @@ async def _write(stream: QueuedStream[Any], transport: Transport, direct: Direct
         stream.written()
 
 
-def _error_of(task: "asyncio.Task[None]") -> BaseException | None:
+def _error_of(task: asyncio.Task[None]) -> BaseException | None:
     return task.exception() if task.done() and not task.cancelled() else None

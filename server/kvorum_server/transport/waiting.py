@@ -7,7 +7,7 @@ from typing import Any
 async def wait_for_any(*futures: asyncio.Future[Any], timeout: float | None = None) -> None:
     """Return when one of `futures` is done or `timeout` has passed. Cancel none of them.
 
-    From Python 3.14, `asyncio.wait` leaves a reference to the waiting task in each future that is
+    `asyncio.wait` leaves a reference to the waiting task in each future that is
     still pending. A future that belongs to a connection then keeps that connection alive.
     """
     loop = asyncio.get_running_loop()

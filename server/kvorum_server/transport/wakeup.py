@@ -44,7 +44,7 @@ class Wakeup:
         else:
             self._write(waiting, self._transport)
 
-    def _write(self, waiting: "asyncio.Future[None]", transport: DirectWriter) -> None:
+    def _write(self, waiting: asyncio.Future[None], transport: DirectWriter) -> None:
         """Write the queued items. Wake the writer task if `transport` fills or the stream ends."""
         stream = self._stream
         try:

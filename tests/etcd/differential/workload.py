@@ -3,13 +3,12 @@
 import itertools
 from collections.abc import Generator
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from kvorum._operations import TO_THE_END, prefix_end
 from kvorum_proto import etcd_pb2 as etcd
 
-T = TypeVar("T")
-Requests = Generator[Any, Any, None]
+Requests = Generator[Any, Any]
 """Yields requests. Each ``yield`` returns the response, or None if the request has failed."""
 
 KEYS = (
@@ -116,7 +115,7 @@ class Workload:
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
 
-    def _pick(self, *choices: T) -> T:
+    def _pick[T](self, *choices: T) -> T:
         return self._random.choice(choices)
 
     def _key(self) -> bytes:

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import grpc
 import grpc.aio
@@ -16,7 +16,7 @@ from kvorum_server.config.options import Config
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, running_cluster
 
 if TYPE_CHECKING:
-    Call: TypeAlias = grpc.aio.StreamStreamCall[bytes, bytes]
+    type Call = grpc.aio.StreamStreamCall[bytes, bytes]
 
 EXECUTE = "/kvorum.v1.KV/Execute"
 SESSION = "/kvorum.v1.KV/Session"
@@ -123,13 +123,13 @@ async def check_bad_frame_ends_only_its_stream(channel: grpc.aio.Channel) -> Non
     good.cancel()
 
 
-async def read(call: "Call") -> ServerFrame:
+async def read(call: Call) -> ServerFrame:
     data = await call.read()
     assert isinstance(data, bytes)
     return ServerFrame.FromString(data)
 
 
-async def replies_of(call: "Call") -> Sequence[Replies]:
+async def replies_of(call: Call) -> Sequence[Replies]:
     """Return the next replies, skipping the hello that is resent on each leader change."""
     while (frame := await read(call)).HasField("hello"):
         continue

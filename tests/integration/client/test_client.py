@@ -262,9 +262,6 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="asyncio itself hangs if a forked child exits in a task"
-)
 def test_forked_child_exit_does_not_break_the_parent_client(cluster: Cluster) -> None:
     """The exiting child closes the event loop that it shares with the parent."""
     done = subprocess.run(

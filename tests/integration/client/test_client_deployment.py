@@ -308,7 +308,7 @@ def test_started_client_works_when_no_further_thread_can_start(cluster: Cluster)
     code = """
     sys.setswitchinterval(10)  # the thread does not run before the call waits
     kv = client()
-    kv._thread._runner.start(print)  # as on Python 3.12, for calls in `atexit` handlers
+    kv._thread._runner.start(print)
     threading.stack_size(1 << 60)
     kv.put("k", "")
     """
@@ -376,7 +376,7 @@ def test_greenlets_share_a_client_and_own_their_locks(
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("cc"), reason="needs Linux and cc")
 @pytest.mark.parametrize("last_call", ["put()", "atexit.register(put)"])
 def test_exit_during_a_name_lookup_does_not_crash(tmp_path, monkeypatch, last_call) -> None:
-    """Python before 3.11.6 crashes if a new thread first runs after the interpreter has exited."""
+    """The lookup's thread first runs after the interpreter has exited."""
     first = f"""
 import atexit
 

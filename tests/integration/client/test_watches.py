@@ -18,7 +18,7 @@ WATCHES = 10_000
 class Stream:
     """A watch stream. ``received`` holds the events received so far for each watch."""
 
-    def __init__(self, call: "grpc.aio.StreamStreamCall[bytes, bytes]") -> None:
+    def __init__(self, call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
         self._call = call
         self.received: dict[int, list[WatchEvent]] = {}
         self.revision = 0

@@ -324,7 +324,7 @@ async def test_full_disk_rejects_puts_but_allows_reads_and_deletes(node: NodePro
                 await client.put("key 0", "new", timeout=1.0)
             except DiskFull as error:
                 return "delete keys or compact" in str(error)
-            except (Unavailable, UnknownOutcome):
+            except Unavailable, UnknownOutcome:
                 return False  # it is still starting
             return False
 

@@ -115,7 +115,7 @@ def test_repeated_exit_does_not_change_the_outcome(cluster):
 
 @pytest.mark.parametrize("kind", [Transaction, TypedTransaction])
 def test_exit_is_recognized_as_a_coroutine_function(kind):
-    # `AsyncMock(spec=kind)` makes this check in Python 3.14.
+    # `AsyncMock(spec=kind)` makes this check.
     assert inspect.iscoroutinefunction(inspect.unwrap(inspect.getattr_static(kind, "__aexit__")))
 
 

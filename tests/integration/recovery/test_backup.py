@@ -73,7 +73,7 @@ class Load:
         self._kv = kv
         self._stopping = False
 
-    async def __aenter__(self) -> "Load":
+    async def __aenter__(self) -> Load:
         self._task = asyncio.create_task(self._write())
         return self
 

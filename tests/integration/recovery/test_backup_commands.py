@@ -62,7 +62,7 @@ def test_terminated_command_deletes_its_partial_file(
 def supports_unnamed_files(directory: Path) -> bool:
     try:
         os.close(os.open(directory, os.O_TMPFILE | os.O_WRONLY))
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
     return True
 

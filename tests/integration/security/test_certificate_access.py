@@ -110,7 +110,7 @@ async def test_revocation_closes_http_and_store_connections(single: GuardedClust
     lost, address = single.authority.user("backup"), single.nodes[0].address
     host, _, port = address.rpartition(":")
     context = ssl.create_default_context(cafile=lost.ca)
-    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
     context.load_cert_chain(lost.certificate, lost.key)
 
     async def fetch() -> tuple[bytes, asyncio.StreamReader, asyncio.StreamWriter]:
@@ -137,7 +137,7 @@ async def test_revocation_closes_http_and_store_connections(single: GuardedClust
         assert b" 401 " in status
 
 
-async def drain(call: "grpc.aio.UnaryStreamCall[bytes, bytes]") -> None:
+async def drain(call: grpc.aio.UnaryStreamCall[bytes, bytes]) -> None:
     while isinstance(await call.read(), bytes):
         pass
 

@@ -1,7 +1,7 @@
 """Call the ``kvorum.v1.Store`` service through plain gRPC, without the SDK."""
 
 from collections.abc import Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 import grpc.aio
@@ -12,8 +12,6 @@ from tests.kit.cluster import (
     NodeProcess,
 )
 
-M = TypeVar("M", bound=Message)
-
 
 class Caller:
     """Calls the service at one node."""
@@ -21,13 +19,13 @@ class Caller:
     def __init__(self, node: NodeProcess) -> None:
         self.channel = grpc.aio.insecure_channel(node.address)
 
-    async def __aenter__(self) -> "Caller":
+    async def __aenter__(self) -> Caller:
         return self
 
     async def __aexit__(self, *error: object) -> None:
         await self.channel.close(None)
 
-    async def unary(
+    async def unary[M: Message](
         self, request: Message, response_type: type[M], timeout: float | None = WAIT_TIMEOUT_SECONDS
     ) -> M:
         """Make a unary call. The method name is derived from the request type."""
@@ -39,9 +37,9 @@ class Caller:
         assert isinstance(found, response_type)
         return found
 
-    def stream(
+    def stream[M: Message](
         self, request: Message, response_type: type[M]
-    ) -> "grpc.aio.UnaryStreamCall[Any, M]":
+    ) -> grpc.aio.UnaryStreamCall[Any, M]:
         """Make a server-streaming call."""
         method = type(request).__name__.removesuffix("Request")
         call = self.channel.unary_stream(

@@ -32,7 +32,7 @@ async def increment(
             value = await kv.increment(key, timeout=timeout)
     except kvorum.UnknownOutcome:
         return key, "unknown"
-    except (kvorum.DeadlineExceeded, kvorum.Unavailable):
+    except kvorum.DeadlineExceeded, kvorum.Unavailable:
         return key, "no effect"
     except TimeoutError:
         return key, "cancelled"

@@ -1,6 +1,5 @@
 """The holds and contexts of a script, from which `rules` derives the allowed results."""
 
-import sys
 from dataclasses import dataclass, field
 
 EITHER = frozenset((False, True))
@@ -48,7 +47,7 @@ class Caller:
 
     def via(self, way, executor):
         """Return the caller of a step that this actor makes in that `way` (see `actors`)."""
-        if way == "direct" or (way == "wait_for" and sys.version_info >= (3, 12)):
+        if way in ("direct", "wait_for"):
             return self
         if way == "executor":
             return executor

@@ -77,7 +77,7 @@ class Model:
     replicas: dict[int, ModelReplica] = field(default_factory=dict)
     retired: dict[int, int] = field(default_factory=dict)
 
-    def copy(self) -> "Model":
+    def copy(self) -> Model:
         """Return an independent copy. ``deepcopy`` fails on the compiled value classes."""
         replicas = {
             group: replace(one, entries=list(one.entries), skipped=dict(one.skipped))

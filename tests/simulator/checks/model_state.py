@@ -46,12 +46,12 @@ class ModelState:
     leases: tuple[Lease, ...] = ()
 
     @classmethod
-    def numbered(cls) -> "ModelState":
+    def numbered(cls) -> ModelState:
         """Return an empty state that counts revisions from 1, like the product."""
         return cls(1, ())
 
     @classmethod
-    def unnumbered(cls) -> "ModelState":
+    def unnumbered(cls) -> ModelState:
         """Return an empty state that does not count revisions: every revision is 0.
 
         Use it to check a subset of the keys. Their revision numbers cannot be predicted, because
@@ -69,7 +69,7 @@ class ModelState:
             return tuple(one for one in self.items if (one.key, one.lease) == (name, PRIVATE))
         return tuple(one for one in self.items if one.lease == name)
 
-    def apply(self, operation: Operation) -> "tuple[ModelState, Outcome]":
+    def apply(self, operation: Operation) -> tuple[ModelState, Outcome]:
         """Return the state after `operation` (`self` if nothing changed) and the outcome."""
         model = self._to_model(_key_limit(operation) or UNLIMITED)
         _, outcome = outcome_of(operation, _execute(model, operation))
@@ -103,7 +103,7 @@ class ModelState:
             next_lease=CHOSEN_MAX + 1,
         )
 
-    def _from_model(self, model: Model) -> "ModelState":
+    def _from_model(self, model: Model) -> ModelState:
         items = self.items
         if model.changes:
             by_key = {item.key: item for item in items}

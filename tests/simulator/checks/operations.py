@@ -95,8 +95,8 @@ class Transaction:
     """
 
     expected: tuple[Condition, ...]
-    success: "tuple[Part, ...]"
-    failure: "tuple[Part, ...]"
+    success: tuple[Part, ...]
+    failure: tuple[Part, ...]
 
 
 Part = Put | Delete | Increment | DeleteRange | Scan | Transaction
@@ -165,7 +165,7 @@ class Decided:
 
     revision: int
     succeeded: bool
-    outcomes: "tuple[Outcome, ...]"
+    outcomes: tuple[Outcome, ...]
 
 
 @dataclass(frozen=True, slots=True)

@@ -103,9 +103,7 @@ class Replay:
     """All watch events, in order."""
     _results: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
-    def run(
-        self, log: Iterable[Entry], seen: Mapping[int, tuple[MachineStatus, object]]
-    ) -> "Replay":
+    def run(self, log: Iterable[Entry], seen: Mapping[int, tuple[MachineStatus, object]]) -> Replay:
         """Replay `log` from its first entry, and raise Violation on a mismatch.
 
         `seen` maps an applied index to the status that a replica reported there.

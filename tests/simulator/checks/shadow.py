@@ -61,7 +61,7 @@ class ShadowLog:
         """Return whether the log has this exact entry and has not compacted it."""
         return self.start <= index <= self.last and self.chain(index) == chain
 
-    def copy(self) -> "ShadowLog":
+    def copy(self) -> ShadowLog:
         """Return an independent copy."""
         return ShadowLog(self.replica, self.start, self.base, list(self.entries), self.hard_state)
 

@@ -39,7 +39,7 @@ class CallFailed(Exception):
 class GrpcCall:
     """The client's side of one call."""
 
-    def __init__(self, channel: "Channel", stream_id: int) -> None:
+    def __init__(self, channel: Channel, stream_id: int) -> None:
         self._channel = channel
         self._stream_id = stream_id
         self._buffer = bytearray()

@@ -52,7 +52,7 @@ class ProcessStream:
     ends the stream.
     """
 
-    def __init__(self, process: "Process", address: str, method: str) -> None:
+    def __init__(self, process: Process, address: str, method: str) -> None:
         self._process = process
         self._address = address
         self._node = process.nodes[address]
@@ -111,7 +111,7 @@ class ProcessStream:
 class CheckedRollbackGuard(RollbackGuard):
     """Fails the simulation if a client reports a rollback that the scenario has not caused."""
 
-    def __init__(self, process: "Process") -> None:
+    def __init__(self, process: Process) -> None:
         super().__init__()
         self._process = process
 
@@ -124,7 +124,7 @@ class CheckedRollbackGuard(RollbackGuard):
 class ProcessClient(AsyncClient):
     """An ``AsyncClient`` that uses the streams, clock and random generator of a process."""
 
-    def __init__(self, process: "Process", endpoints: list[str], **options: Any) -> None:
+    def __init__(self, process: Process, endpoints: list[str], **options: Any) -> None:
         self._environment = Environment(
             connect=process.connect,
             clock=process.loop.boot_time,
@@ -298,7 +298,7 @@ class Process:
         try:
             yield
             self.completed += 1
-        except (KvorumError, TimeoutError):
+        except KvorumError, TimeoutError:
             self.failed += 1
             self.budget += self.faults_stopped
         finally:

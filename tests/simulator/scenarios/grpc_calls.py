@@ -239,7 +239,7 @@ def as_seen_by_callers(applied: list[Applied], history: list[Call]) -> list[Appl
     return seen
 
 
-def _stop(task: "asyncio.Task[None]") -> None:
+def _stop(task: asyncio.Task[None]) -> None:
     """Cancel `task`, or raise the exception that has ended it."""
     if not task.cancel():
         task.result()

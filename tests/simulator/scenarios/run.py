@@ -174,7 +174,7 @@ class ScenarioRun:
     def __init__(
         self,
         seed: int,
-        make: "Callable[[ScenarioRun], Scenario]",
+        make: Callable[[ScenarioRun], Scenario],
         options: Options,
         load: Load,
         *,

@@ -57,7 +57,7 @@ class _Contents:
         self.head.extend(bytes(max(0, offset - len(self.head))))
         self.head[offset : offset + len(data)] = data
 
-    def copy(self) -> "_Contents":
+    def copy(self) -> _Contents:
         return _Contents(self.size, self.head.copy())
 
 
@@ -103,7 +103,7 @@ class _NameChange:
 class SimulatedFile:
     """An open file, which becomes invalid when its disk crashes."""
 
-    def __init__(self, disk: "SimulatedDisk", node: _Node) -> None:
+    def __init__(self, disk: SimulatedDisk, node: _Node) -> None:
         self._disk = disk
         self._node = node
         self._generation = disk.generation
@@ -288,7 +288,7 @@ class SimulatedDisk:
             for name, node in sorted(self._durable_names.items())
         }
 
-    def copy(self, random: Random) -> "SimulatedDisk":
+    def copy(self, random: Random) -> SimulatedDisk:
         """Return an independent disk with the durable contents of this one."""
         clone = SimulatedDisk(random, self.capacity_bytes)
         for name, original in sorted(self._durable_names.items()):

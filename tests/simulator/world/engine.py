@@ -56,9 +56,9 @@ class SimulatedSnapshot(MemorySnapshot):
         self,
         rows: dict[bytes, bytes],
         keys: list[bytes],
-        readers: "WeakSet[object]",
+        readers: WeakSet[object],
         corrupt: Mapping[bytes, str],
-        engine: "SimulatedEngine",
+        engine: SimulatedEngine,
     ) -> None:
         super().__init__(rows, keys, readers)
         self._corrupt = corrupt
@@ -358,7 +358,7 @@ class SimulatedEngine(MemoryEngine):
         self._corrupt = {}
         self._recover(self._durable)
 
-    def copy(self, randomness: random.Random) -> "SimulatedEngine":
+    def copy(self, randomness: random.Random) -> SimulatedEngine:
         """Return an independent engine with the durable state of this one."""
         clone = SimulatedEngine(randomness)
         clone._durable = dict(self._durable)

@@ -15,11 +15,9 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from tests.simulator.world.scheduler import MILLISECOND, Action, Scheduler
 
-Frame = TypeVar("Frame")
 Endpoint = int
 Link = tuple[Endpoint, Endpoint]
 """A (source, target) pair."""
@@ -40,7 +38,7 @@ class Statistics:
     damaged: int = 0
 
 
-class Network(Generic[Frame]):
+class Network[Frame]:
     """Carries frames between endpoints and calls ``deliver(source, target, frame)`` on arrival."""
 
     __slots__ = (

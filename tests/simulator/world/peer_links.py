@@ -89,7 +89,7 @@ class PeerLinks:
     addresses: dict[str, int] = field(default_factory=dict)
     """The number of the node that listens at each address."""
     _links: dict[int, Link] = field(default_factory=dict)
-    _numbers: "itertools.count[int]" = field(default_factory=lambda: itertools.count(1))
+    _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     # --- Dialling ---
 

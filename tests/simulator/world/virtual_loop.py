@@ -27,11 +27,10 @@ import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextvars import Context
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVarTuple
 
 from tests.simulator.world.scheduler import SECOND, Scheduler
 
-T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 PASS_MAX = 40
@@ -41,7 +40,7 @@ TASKS_KEPT = 1000
 """The number of tracked tasks at which successfully finished ones are discarded."""
 
 
-class NumberedTask(asyncio.Task[T]):
+class NumberedTask[T](asyncio.Task[T]):
     """A task with a deterministic hash."""
 
     def __init__(self, number: int, coroutine: Coroutine[Any, Any, T], **options: Any) -> None:
@@ -52,10 +51,10 @@ class NumberedTask(asyncio.Task[T]):
         return self.number
 
 
-class NumberedFuture(asyncio.Future[T]):
+class NumberedFuture[T](asyncio.Future[T]):
     """A future with a deterministic hash, which reports its failure to its loop."""
 
-    def __init__(self, number: int, loop: "VirtualLoop") -> None:
+    def __init__(self, number: int, loop: VirtualLoop) -> None:
         self.number = number
         super().__init__(loop=loop)
 
@@ -271,7 +270,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         """Create a future with a deterministic hash."""
         return NumberedFuture(self._number(), self)
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Coroutine[Any, Any, T] | Generator[Any, None, T],
         *,

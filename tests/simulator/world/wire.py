@@ -63,7 +63,7 @@ class Wire:
                 kv_pb2.ServerFrame.FromString(data)
             else:
                 kv_pb2.ClientFrame.FromString(data)
-        except (DecodeError, MalformedFrame):
+        except DecodeError, MalformedFrame:
             self.count("streams broken by damaged bytes")
             self._break(source, target, frame, data)
         else:

@@ -29,27 +29,27 @@ if TYPE_CHECKING:
 class Observer(Protocol):
     """Receives the events of a node. The cluster implements it and calls the checkers."""
 
-    def started(self, node: "Node") -> None:
+    def started(self, node: Node) -> None:
         """Called when the node has recovered its log and created its replica manager."""
         ...
 
-    def turn_finished(self, node: "Node", effects: Effects) -> None:
+    def turn_finished(self, node: Node, effects: Effects) -> None:
         """Called after a turn, before any of its effects are performed."""
         ...
 
-    def synced(self, node: "Node", writes: int) -> None:
+    def synced(self, node: Node, writes: int) -> None:
         """Called when the node's oldest `writes` unsynced writes have become durable."""
         ...
 
-    def dials(self, node: "Node", address: str) -> None:
+    def dials(self, node: Node, address: str) -> None:
         """Called when the node requests a stream to `address`."""
         ...
 
-    def removed(self, node: "Node") -> None:
+    def removed(self, node: Node) -> None:
         """Called when the node has learned of its removal."""
         ...
 
-    def ended(self, node: "Node", error: StorageError | None) -> None:
+    def ended(self, node: Node, error: StorageError | None) -> None:
         """Called when the process exits because of an injected crash or `error`."""
         ...
 

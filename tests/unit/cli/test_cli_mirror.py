@@ -43,7 +43,7 @@ def test_batches_are_limited_in_bytes() -> None:
 
 
 async def test_pairs_merge_both_scans_in_key_order() -> None:
-    async def scan(*entries: KeyState) -> AsyncGenerator[KeyState, None]:
+    async def scan(*entries: KeyState) -> AsyncGenerator[KeyState]:
         for entry in entries:
             yield entry
 

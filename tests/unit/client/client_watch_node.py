@@ -35,7 +35,7 @@ REVISION = 10
 class QueueStream:
     """A stream to the node."""
 
-    def __init__(self, node: "Node", method: str) -> None:
+    def __init__(self, node: Node, method: str) -> None:
         self._node = node
         self._method = method
         self.to_client: asyncio.Queue[bytes | None] = asyncio.Queue()

@@ -19,7 +19,7 @@ LOST = UnknownOutcome("the stream broke")
 CONFIG = Config(transaction_ms_max=10_000)
 
 
-def outcome_or_error(result: Result) -> "TransactionOutcome | KvorumError":
+def outcome_or_error(result: Result) -> TransactionOutcome | KvorumError:
     if result.HasField("error"):
         return from_wire(result.error)
     if result.HasField("recover"):

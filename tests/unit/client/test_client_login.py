@@ -26,7 +26,7 @@ class Node:
         self.password = "correct horse"
         self.is_auth_enabled = True
 
-    async def dial(self, address: str, method: str, token: str = "") -> "FakeStream":
+    async def dial(self, address: str, method: str, token: str = "") -> FakeStream:
         assert address == "n1:7400"
         return FakeStream(self, method, token)
 

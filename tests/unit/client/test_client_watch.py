@@ -7,7 +7,7 @@ tests watches against real nodes.
 import asyncio
 import gc
 import json
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -21,8 +21,6 @@ from kvorum._types import Event
 from kvorum_proto import command_pb2 as wire
 from tests.unit.client.client_watch_node import REVISION, Node, node_and_client, until
 from tests.unit.client.client_watch_setup import event as put
-
-T = TypeVar("T")
 
 
 async def revisions(watch: Watch, count: int) -> list[int]:

@@ -55,7 +55,7 @@ class Groups:
         self.parts = {PRIMARY: puts(a="1"), OTHER: puts(b="2")}
         self.coordinator = Coordinator(IDENTITY, self.parts)
 
-    def send(self, group: int, message: Submission) -> "TransactionOutcome | KvorumError":
+    def send(self, group: int, message: Submission) -> TransactionOutcome | KvorumError:
         """Apply `message` in `group` and return the response."""
         return outcome_or_error(self.groups[group].do(message))
 

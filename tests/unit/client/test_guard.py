@@ -30,7 +30,7 @@ class Resource:
             raise failure from error
 
 
-async def run_body(guard: LossGuard, body: "asyncio.Future[None]") -> None:
+async def run_body(guard: LossGuard, body: asyncio.Future[None]) -> None:
     """Wait for `body` in an ``async with`` block that fails if `guard` reports a lost resource."""
     async with Resource(guard):
         await body

@@ -21,7 +21,7 @@ class ScriptedNode:
     def __init__(self, *replies: bytes | Exception | None) -> None:
         self._replies = list(replies)
 
-    async def dial(self, address: str, method: str) -> "ScriptedNode":
+    async def dial(self, address: str, method: str) -> ScriptedNode:
         return self
 
     async def write(self, frame: bytes) -> None:

@@ -97,7 +97,7 @@ class Source:
     tree: ast.Module = field(repr=False)
 
     @classmethod
-    def of(cls, path: str | Path, text: str) -> "Source":
+    def of(cls, path: str | Path, text: str) -> Source:
         return cls(Path(path), text, ast.parse(text, str(path)))
 
     @property

@@ -236,7 +236,7 @@ async def test_server_reads_user_from_client_certificate(loop: str, authority: A
 async def test_grpc_stream_supports_tls(loop: str, authority: Authority, tmp_path: Path) -> None:
     seen: list[str] = []
 
-    async def echo(_: object, context: "grpc.aio.ServicerContext[bytes, bytes]") -> None:
+    async def echo(_: object, context: grpc.aio.ServicerContext[bytes, bytes]) -> None:
         seen.append(str(dict(context.invocation_metadata() or ()).get("authorization")))
         await context.write(await context.read())
 

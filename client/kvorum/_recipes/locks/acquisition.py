@@ -28,7 +28,7 @@ class Acquisition:
 
     __slots__ = ("_caller", "_client", "_is_block", "_lock")
 
-    def __init__(self, lock: "Lock", caller: Owner, *, is_block: bool) -> None:
+    def __init__(self, lock: Lock, caller: Owner, *, is_block: bool) -> None:
         self._lock = lock
         self._client = lock._client
         self._caller = caller

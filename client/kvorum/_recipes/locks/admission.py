@@ -13,13 +13,10 @@ from copy import copy
 from dataclasses import dataclass, field
 from itertools import islice
 from math import inf
-from typing import TypeVar
 
 from kvorum._errors import KvorumError, LimitExceeded, Unavailable
 from kvorum._recipes.contender import PAUSE_SECONDS
 from kvorum._recipes.wait_timeout import Begin
-
-T = TypeVar("T")
 
 ADMITTED_MAX = 8
 ADMITTED_SHARED_MAX = 512
@@ -58,7 +55,7 @@ class Admission:
         self._blocked: set[_Waiter] = set()
         """The admitted callers that have found the lock taken."""
 
-    async def run(
+    async def run[T](
         self, join: Callable[[Begin], Awaitable[T]], begin: Begin, is_holding: Callable[[], bool]
     ) -> T:
         """Wait for admission, and return the result of `join`, which waits in the cluster.

@@ -9,12 +9,12 @@ from contextlib import (
     AsyncContextDecorator,
     ContextDecorator,
 )
-from typing import Any, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, cast
 
 
-def decorate_async(lock: AbstractAsyncContextManager[object], function: F) -> F:
+def decorate_async[F: Callable[..., Any]](
+    lock: AbstractAsyncContextManager[object], function: F
+) -> F:
     _check_function(function, is_async=True)
 
     @functools.wraps(function)
@@ -26,7 +26,9 @@ def decorate_async(lock: AbstractAsyncContextManager[object], function: F) -> F:
 
 
 # `BlockingLock` and `BlockingLeadership` use this function as their `__call__` method.
-def decorate_blocking(self: AbstractContextManager[object], function: F) -> F:
+def decorate_blocking[F: Callable[..., Any]](
+    self: AbstractContextManager[object], function: F
+) -> F:
     """Decorate a plain function, so that each call holds the lock."""
     _check_function(function, is_async=False)
 

@@ -96,7 +96,7 @@ class FencedResource:
         return _Access(self, token)
 
     @async_cleanup_manager
-    async def access_async(self, token: int) -> AsyncGenerator[None, None]:
+    async def access_async(self, token: int) -> AsyncGenerator[None]:
         """Check a fencing token, and run an `async with` block with exclusive access to the
         resource. The block may await.
 
@@ -131,7 +131,7 @@ class _ExitOfLock:
     A signal handler can raise before the first line of a Python method, but not of a C method.
     """
 
-    def __get__(self, access: "_Access | None", kind: type) -> Callable[..., None]:
+    def __get__(self, access: _Access | None, kind: type) -> Callable[..., None]:
         if access is None:  # looked up on the class, as `ExitStack` does
             return lambda access, *error: access.__exit__(*error)
         return access.resource._inside.__exit__

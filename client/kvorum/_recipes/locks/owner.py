@@ -8,7 +8,7 @@ from weakref import ref
 from kvorum._io.loop_thread import calling_thread
 from kvorum._kv.enclosing import Block
 
-_recorded: ContextVar[frozenset["ref[Owner]"]] = ContextVar("kvorum owners", default=frozenset())
+_recorded: ContextVar[frozenset[ref[Owner]]] = ContextVar("kvorum owners", default=frozenset())
 """The owners of the acquisitions that have started in this context, or before it was copied."""
 
 
@@ -59,7 +59,7 @@ class Owner:
     def is_recorded(self) -> bool:
         return ref(self) in _recorded.get()
 
-    def is_same(self, caller: "Owner") -> bool:
+    def is_same(self, caller: Owner) -> bool:
         """Return whether `caller`, which runs in the current context, continues this owner."""
         # A child task inherits the context, and a pool's thread serves other contexts.
         is_same_task = self._task is None or self._task is caller._task

@@ -40,7 +40,7 @@ class ReadWriteLock:
         assert await asyncio.gather(count_prices(), count_prices()) == [2, 2]
     """
 
-    def __init__(self, client: RecipeClient, name: Bytes, options: "partial[Lock]") -> None:
+    def __init__(self, client: RecipeClient, name: Bytes, options: partial[Lock]) -> None:
         self._client = client
         self._name = name
         self._options = options

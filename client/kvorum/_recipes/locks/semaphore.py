@@ -35,7 +35,7 @@ class Semaphore:
     """
 
     def __init__(
-        self, client: RecipeClient, name: Bytes, permits: int, options: "partial[Lock]"
+        self, client: RecipeClient, name: Bytes, permits: int, options: partial[Lock]
     ) -> None:
         if not 1 <= permits <= PERMITS_MAX:
             raise InvalidRequest(f"permits is {permits}; it must be from 1 to {PERMITS_MAX}")

@@ -3,7 +3,7 @@
 import asyncio
 from functools import partial
 from math import ceil, inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvorum._core.results import TXN, Decoder
 from kvorum._errors import ClusterFrozen, DeadlineExceeded, Locked, Stopped, Unavailable
@@ -21,8 +21,6 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 from kvorum_proto.levels import QUEUES_LEVEL
 from kvorum_proto.wire.queue_keys import digits_of
-
-T = TypeVar("T")
 
 WAIT_SECONDS_MAX = 30.0
 """How long one query waits in the leader."""
@@ -232,7 +230,7 @@ class Claims:
         txn.success.add().delete.key = keys.held + job
         return self._send_and_forget(command, TXN)
 
-    def _send_and_forget(
+    def _send_and_forget[T](
         self, command: Submission, decoder: Decoder[T]
     ) -> asyncio.Future[T] | None:
         caller = self._client.caller

@@ -115,7 +115,7 @@ class Deliveries:
                     self.name,
                 )
             await self._end(taken, [*self.keys.fail(taken.job, failure), uncount])
-        except (DeadlineExceeded, UnknownOutcome):
+        except DeadlineExceeded, UnknownOutcome:
             pass  # the next claim tries again, and reports an outage as `Unavailable`
         finally:
             taken.contender.abandon()

@@ -3,14 +3,12 @@
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 from kvorum._errors import InvalidRequest
 from kvorum._types.keys import decode_value
 
-T = TypeVar("T")
-
-JobState: TypeAlias = Literal["waiting", "running", "delayed", "blocked", "failed"]
+JobState = Literal["waiting", "running", "delayed", "blocked", "failed"]
 
 
 def check_state(state: JobState | None) -> None:
@@ -21,7 +19,7 @@ def check_state(state: JobState | None) -> None:
         )
 
 
-def decode_job(job_id: int, value: bytes, decode: Callable[[bytes], T]) -> T:
+def decode_job[T](job_id: int, value: bytes, decode: Callable[[bytes], T]) -> T:
     return decode_value(b"", value, decode, subject=f"job {job_id}")
 
 

@@ -10,7 +10,7 @@ therefore cost no write.
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvorum._core.results import HISTORY, RANGE, TIME, Decoder
 from kvorum._errors import DeadlineExceeded, Unavailable
@@ -33,8 +33,6 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import QUEUES_LEVEL
 from kvorum_proto.wire.queue_keys import DIGITS, NEVER, digits_of
-
-T = TypeVar("T")
 
 LISTED_PAGE_JOBS = 32
 """A listing reads small pages, because it includes the payloads, by default up to 1.5 MiB each."""
@@ -114,7 +112,7 @@ class Inspection:
         seconds = min(caller.seconds(timeout), LEADER_SECONDS)
         try:
             return await caller.query(route, query, _WAITERS, seconds)
-        except (Unavailable, DeadlineExceeded):  # a stale read must work without a leader
+        except Unavailable, DeadlineExceeded:  # a stale read must work without a leader
             return 0
 
     async def _count(self, *prefixes: bytes) -> list[int]:
@@ -181,7 +179,7 @@ class Inspection:
             query.range.ignores_locks = True
         return await self._query(queries, RANGE)
 
-    async def _query(self, queries: list[Query], decoder: Decoder[T]) -> list[T]:
+    async def _query[T](self, queries: list[Query], decoder: Decoder[T]) -> list[T]:
         caller = self.client.caller
         if self.max_staleness is not None:
             for query in queries:

@@ -66,7 +66,7 @@ class Removal(Inspection):
         """
         try:
             return await self._remove(run)
-        except (LimitExceeded, RangeTooLarge):
+        except LimitExceeded, RangeTooLarge:
             if len(run) == 1:
                 raise
             return None

@@ -6,16 +6,12 @@ Each change is one conditional txn for one job, so producers and consumers can k
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from kvorum._io.caller import first_error, mark_partial
 from kvorum._kv.fencing import Fencing
 from kvorum._operations import Field
 from kvorum._recipes.queues.inspection import Inspection
 from kvorum_proto.wire.queue_keys import DIGITS, NEVER
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 CHANGED_PAGE_JOBS = 500
 
@@ -73,7 +69,7 @@ class Repair(Inspection):
         return revived
 
 
-async def change_each(
+async def change_each[T, R](
     change: Callable[[T], Awaitable[R]], targets: Iterable[T], *, is_partial: bool = False
 ) -> list[R]:
     """Run `change` for all `targets` concurrently, and wait for all before raising an error.

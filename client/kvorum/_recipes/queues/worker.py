@@ -199,8 +199,7 @@ class _Loop:
 async def _run_in_own_task(work: Awaitable[object]) -> None:
     """Await `work`, so that only a cancellation from outside ends the worker's task.
 
-    A job can leak cancellations: a failing `asyncio.TaskGroup` does so before Python 3.13, and so
-    does awaiting a cancelled task.
+    A job can leak a cancellation, for example by awaiting a cancelled task.
     """
     worker = asyncio.current_task()
     assert worker is not None, "methods of the SDK run in tasks"

@@ -201,7 +201,7 @@ class Backend:
         self.commits = shared.commits
         self.config = shared.node.config
 
-    def as_user(self, identity: Identity) -> "Backend":
+    def as_user(self, identity: Identity) -> Backend:
         return Backend(self._shared, self.remote, identity, self.origin)
 
     def check_credentials(self, method: str) -> None:
@@ -226,7 +226,7 @@ class Backend:
         with self._shared.clients.using(self.identity) as client, on_behalf_of(self.origin):
             yield client
 
-    def admitted(self, size_bytes: int) -> "AdmittedCall":
+    def admitted(self, size_bytes: int) -> AdmittedCall:
         """Count a request as in flight during an ``async with`` block, or raise Busy."""
         return AdmittedCall(self, size_bytes)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from typing import Final, TypeAlias
+from typing import Final
 from weakref import WeakValueDictionary
 
 from kvorum import Busy
@@ -19,7 +19,7 @@ PAGES_PER_NODE: Final = 16
 because the limit on replies counts a page only once it is queued.
 """
 
-PageSource: TypeAlias = tuple[tuple[int, ...], bool]
+type PageSource = tuple[tuple[int, ...], bool]
 """The partitions of a scan, and whether it may be stale. Each source has its own page limits, so a
 partition without a leader does not delay other scans.
 """
@@ -154,7 +154,7 @@ class Limits:
             self._stop_waiting(connection, admitted, is_admitted=False)
 
     def _stop_waiting(
-        self, connection: str, admitted: "asyncio.Future[bool]", is_admitted: bool
+        self, connection: str, admitted: asyncio.Future[bool], is_admitted: bool
     ) -> None:
         queue = self._waiting.get(connection)
         if queue is None or admitted not in queue:

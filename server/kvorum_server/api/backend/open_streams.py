@@ -4,7 +4,6 @@ they require is lost.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container
-from typing import TypeAlias
 
 from kvorum import ClientClosed
 from kvorum_proto.command_pb2 import NOT_LEADER, UNAVAILABLE, Error
@@ -15,7 +14,7 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 CREDENTIALS_CHECK_SECONDS = 1.0
 
-Interrupt: TypeAlias = Callable[[Error | None], None]
+type Interrupt = Callable[[Error | None], None]
 """Ends a running call with an error, or with None because the node is stopping."""
 
 

@@ -5,7 +5,6 @@ import contextlib
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import TypeAlias
 
 from kvorum import ClientClosed
 from kvorum_server.api.backend.node_client import NodeClient
@@ -16,7 +15,7 @@ USERS_KEPT = 64
 """The number of clients that stay open however long they are unused."""
 UNUSED_SECONDS = 60.0
 
-ClientKey: TypeAlias = tuple[int, bool] | None
+type ClientKey = tuple[int, bool] | None
 """(user id, whether the user logged in with a password), or None while auth is disabled. The two
 kinds of login cannot share a client, because a password change does not affect a certificate login.
 """

@@ -205,7 +205,7 @@ async def read_key(client: AsyncClient, key: bytes, revision: int) -> Json:
         item = await item_at(
             lambda at: client.get(key, revision=at, timeout=READ_SECONDS), revision
         )
-    except (Unavailable, DeadlineExceeded):
+    except Unavailable, DeadlineExceeded:
         is_stale = True
         item = await client.get(key, revision=revision, max_staleness=0, timeout=READ_SECONDS)
     if item is None:

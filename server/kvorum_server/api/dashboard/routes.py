@@ -140,7 +140,7 @@ class Dashboard:
             raise_http_error(400, f"a login request must have at most {LOGIN_BYTES_MAX} bytes")
         except InvalidBody as error:
             raise_http_error(400, str(error))
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             raise_http_error(400, "a login request must have a user and a password")
         caller = caller_of(request)
         try:

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
@@ -25,8 +25,6 @@ from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP, TO_THE_END
-
-Named = TypeVar("Named", wire.User, wire.Role)
 
 ROOT: Final = "root"
 """The name of the user and of the role that etcd requires before it enables auth."""
@@ -381,7 +379,9 @@ async def _read_accounts(context: Context) -> wire.UsersResult:
     return (await context.query(query, group=CATALOG_GROUP)).users
 
 
-def _find(candidates: Iterable[Named], name: str, not_found: Failure) -> Named:
+def _find[Named: (wire.User, wire.Role)](
+    candidates: Iterable[Named], name: str, not_found: Failure
+) -> Named:
     for candidate in candidates:
         if candidate.name == name:
             return candidate

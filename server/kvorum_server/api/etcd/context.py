@@ -3,7 +3,7 @@
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from google.protobuf.message import DecodeError, Message
 
@@ -17,8 +17,6 @@ from kvorum_server.api.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.api.etcd.keyspace import Keyspace
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
-
-M = TypeVar("M", bound=Message)
 
 TIMEOUT_SECONDS_MAX = 7.0
 """The longest normal timeout of a request. As in etcd, it is short, so that the client can try
@@ -93,7 +91,7 @@ class Context:
         """
         return self.backend.client()
 
-    def after_write(self) -> "Context":
+    def after_write(self) -> Context:
         """Return a context for the reads that complete the response of an applied write."""
         context = Context(self.exchange, self.backend, self.keyspace)
         context._is_after_write = True
@@ -190,7 +188,7 @@ class EtcdMethod:
     is_stepped: bool = False
 
 
-def parse(kind: type[M], message: bytes) -> M:
+def parse[M: Message](kind: type[M], message: bytes) -> M:
     """Parse a request, or raise EtcdError. Like etcd, ignore unknown fields."""
     try:
         return kind.FromString(message)
@@ -206,7 +204,7 @@ def check_size(message: bytes, backend: Backend) -> None:
         raise EtcdError(REQUEST_TOO_LARGE)
 
 
-def unary(
+def unary[M: Message](
     kind: type[M], handler: Callable[[Context, M], Awaitable[Any]], *, is_stepped: bool = False
 ) -> EtcdMethod:
     """Wrap `handler` as a method with one request, of type `kind`, and one response, which it

@@ -131,7 +131,7 @@ class KvService:
                 result = await _run_read_only(context, batch)
             else:
                 result = (await context.command(batch)).txn
-        except (RangeTooLarge, LimitExceeded):
+        except RangeTooLarge, LimitExceeded:
             # The previous values may not have fit into the result. Run the txn again without them,
             # and then read them from the history.
             plain = without_previous(request)

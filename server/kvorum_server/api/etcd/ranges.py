@@ -43,7 +43,7 @@ class MemoryReservation:
     timeout.
     """
 
-    def __init__(self, reader: "RangeReader", context: Context, *, can_restart: bool) -> None:
+    def __init__(self, reader: RangeReader, context: Context, *, can_restart: bool) -> None:
         self._reader = reader
         self._context = context
         self._can_restart = can_restart

@@ -17,7 +17,7 @@ class Span(NamedTuple):
     end: bytes
     revision: int = 0
 
-    def from_key(self, key: bytes, is_reverse: bool) -> "Span":
+    def from_key(self, key: bytes, is_reverse: bool) -> Span:
         """Return the rest of this key range for a scan that continues at `key`, inclusive."""
         return self._replace(end=key + b"\x00") if is_reverse else self._replace(start=key)
 

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from google.protobuf.message import Message
+
 from kvorum import Compacted, KvorumError, PermissionDenied, Unauthenticated
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error
@@ -23,7 +25,6 @@ from kvorum_server.api.backend.subscription import EventBatch, EventEncoder
 from kvorum_server.api.etcd.context import (
     Context,
     EtcdMethod,
-    M,
     check_size,
     parse,
 )
@@ -36,7 +37,9 @@ DEFAULT_TTL_SECONDS: Final = 60
 """The TTL of the lease that is created for a request without one, and never renewed."""
 
 
-def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
+def waiting[M: Message](
+    kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]
+) -> EtcdMethod:
     """Wrap `handler` as a method that may block indefinitely, such as ``Lock``. `kind` is the type
     of its request.
     """
@@ -140,7 +143,7 @@ class WaitQueues:
                     # when cancelled. Writing the key again prevents that (see `_leave`).
                     joining = asyncio.create_task(self._join(context, name, found.lease, value))
                     candidate = await asyncio.shield(joining)
-        except (KvorumError, asyncio.CancelledError):
+        except KvorumError, asyncio.CancelledError:
             # Leaving is shielded, because revoking a permission can first fail the wait and then
             # cancel the call.
             leaving = asyncio.create_task(self._undo_join(context, joining))
@@ -165,7 +168,7 @@ class WaitQueues:
             context.backend.check_credentials("v3lockpb.Lock/Lock")
             raise EtcdError(PERMISSION_DENIED)
 
-    async def _undo_join(self, context: Context, joining: "asyncio.Task[Candidate]") -> None:
+    async def _undo_join(self, context: Context, joining: asyncio.Task[Candidate]) -> None:
         with contextlib.suppress(KvorumError):  # the key is still deleted with its lease
             joined = await joining
             if self._has_access(context, joined.key):

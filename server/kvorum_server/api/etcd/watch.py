@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvorum import Busy, Compacted, KvorumError
 from kvorum_proto import command_pb2 as wire
@@ -39,7 +39,7 @@ BUSY_RETRY_SECONDS: Final = 0.05
 COMPACTED_DELAY_SECONDS: Final = 1.0
 """How long a "compacted" error is delayed if an immediate retry would fail in the same way."""
 
-Request: TypeAlias = etcd.WatchRequest | KvorumError
+type Request = etcd.WatchRequest | KvorumError
 """A queued request, or the error with which it will be rejected."""
 
 
@@ -107,7 +107,7 @@ class WatchStream:
             for watcher in list(self._watchers.values()):
                 self._remove(watcher)
 
-    def _task_ended(self, task: "asyncio.Task[None]") -> None:
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and isinstance(error := task.exception(), Exception):
             self._end(error)
 

@@ -58,17 +58,17 @@ class Responder(Protocol):
         """
         ...
 
-    def paused(self, watcher: "Watcher", size: int) -> None:
+    def paused(self, watcher: Watcher, size: int) -> None:
         """Resume `watcher` once there is capacity for the `size` bytes that it could not send or
         buffer.
         """
         ...
 
-    def reported(self, watcher: "Watcher") -> None:
+    def reported(self, watcher: Watcher) -> None:
         """Handle new progress of `watcher`, for which a progress request may be waiting."""
         ...
 
-    def failed(self, watcher: "Watcher", error: KvorumError) -> None:
+    def failed(self, watcher: Watcher, error: KvorumError) -> None:
         """Handle the `error` that ended `watcher`."""
         ...
 
@@ -83,7 +83,7 @@ class Buffers:
         self._sizes: dict[Watcher, int] = {}
         self.total_bytes = 0
 
-    def resize(self, watcher: "Watcher", size: int) -> bool:
+    def resize(self, watcher: Watcher, size: int) -> bool:
         """Record that `watcher` buffers `size` bytes. Return False if it must discard them, because
         the node's limit is exceeded. The longest-buffering watch is exempt, to guarantee progress.
         """

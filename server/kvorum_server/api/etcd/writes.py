@@ -17,7 +17,7 @@ from kvorum_server.config.options import Config
 from kvorum_server.kv.commands.validation import TXN_TOTAL_FACTOR
 from kvorum_server.transport.status import Status
 
-RELATIONS: Final[dict[int, "wire.Compare.Relation"]] = {
+RELATIONS: Final[dict[int, wire.Compare.Relation]] = {
     etcd.Compare.EQUAL: wire.Compare.EQUAL,
     etcd.Compare.GREATER: wire.Compare.GREATER,
     etcd.Compare.LESS: wire.Compare.LESS,

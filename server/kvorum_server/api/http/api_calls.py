@@ -44,7 +44,7 @@ class SharedBuffers:
         self.has_capacity.set()
         self._encoding = asyncio.Lock()
 
-    def resize(self, call: "HttpExchange", old_bytes: int, new_bytes: int) -> None:
+    def resize(self, call: HttpExchange, old_bytes: int, new_bytes: int) -> None:
         """Record a call's new buffer size. Above the limit, abort the calls that have held memory
         for too long, and then `call` if that frees too little.
         """

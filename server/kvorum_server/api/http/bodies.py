@@ -58,7 +58,7 @@ class BodyReader:
             raise InvalidBody(f"Content-Encoding {self._encoding!r} is not supported; use gzip")
         try:
             part = await self._decode()
-        except (web.RequestPayloadError, HttpProcessingError, zlib.error):
+        except web.RequestPayloadError, HttpProcessingError, zlib.error:
             raise InvalidBody(
                 "the body does not match its Content-Encoding or Transfer-Encoding header; correct "
                 "or remove the header"

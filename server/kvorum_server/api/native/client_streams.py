@@ -20,7 +20,7 @@ from kvorum_server.auth.user_limits import UNPRIVILEGED_CONNECTIONS_MAX, exceede
 from kvorum_server.config.options import Config
 from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Event
 from kvorum_server.multigroup.access import Access
-from kvorum_server.transport.frame_stream import Item, QueuedStream
+from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.http2.budgets import ReplyBudget
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -220,7 +220,7 @@ class ClientStreams:
             )
 
 
-class ClientStream(QueuedStream[Item]):
+class ClientStream[Item](QueuedStream[Item]):
     __slots__ = (
         "_caller",
         "_is_congested",

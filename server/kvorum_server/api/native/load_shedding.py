@@ -24,11 +24,9 @@ requests count the same; ``replica/reads.py`` and ``replica/batching.py`` limit 
 does at a time.
 """
 
-from typing import TypeAlias
-
 from kvorum_server.replica.rejections import retry_after_ms
 
-Connection: TypeAlias = int | str
+type Connection = int | str
 """An integer for a stream of kvorum's own protocol, or a string for a gRPC or HTTP connection."""
 
 

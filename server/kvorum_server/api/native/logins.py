@@ -16,7 +16,6 @@ import secrets
 import time
 from collections import Counter, OrderedDict
 from functools import partial
-from typing import TypeAlias
 
 from google.protobuf.message import DecodeError
 
@@ -49,7 +48,7 @@ PENDING_MAX = 10_000
 REMEMBERED_MAX = 10_000
 """The number of results in the cache of password checks."""
 
-Attempt: TypeAlias = tuple[str, bytes, bytes]
+type Attempt = tuple[str, bytes, bytes]
 """The key in the cache of password checks: (user name, stored password hash, keyed digest of the
 password that the client sent).
 """
@@ -302,7 +301,7 @@ class Logins:
 
     async def _decide(
         self,
-        previous: "asyncio.Task[bool] | None",
+        previous: asyncio.Task[bool] | None,
         attempt: Attempt,
         user: User | None,
         password: str,
@@ -328,7 +327,7 @@ class Logins:
             self._known.popitem(last=False)
         return is_correct
 
-    def _decided(self, source: str, attempt: Attempt, task: "asyncio.Task[bool]") -> None:
+    def _decided(self, source: str, attempt: Attempt, task: asyncio.Task[bool]) -> None:
         del self._pending[source, attempt]
         self._waiting[attempt] -= 1
         if not self._waiting[attempt]:

@@ -7,7 +7,7 @@ credentials, so the node's certificate grants the client nothing.
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from google.protobuf.message import DecodeError
 
@@ -36,7 +36,6 @@ from kvorum_server.transport.status import Status
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.waiting import wait_for_any
 
-M = TypeVar("M", RelayRequest, RelayedCall)
 REQUEST_BYTES_MAX = 4096
 
 
@@ -233,7 +232,9 @@ async def _copy(source: Transport, destination: Transport) -> None:
         await destination.write(frame)
 
 
-async def _read_request(context: ServicerContext, kind: type[M]) -> M:
+async def _read_request[M: (RelayRequest, RelayedCall)](
+    context: ServicerContext, kind: type[M]
+) -> M:
     frame = await context.read()
     reason = f"the request is not a valid {kind.__name__} message"
     if isinstance(frame, bytes) and len(frame) > REQUEST_BYTES_MAX:

@@ -60,7 +60,7 @@ class RequestStream(ClientStream[Reply]):
     __slots__ = ("_is_half_closed", "_sessions", "is_cut_off", "requests")
 
     def __init__(
-        self, sessions: "RequestStreams", streams: ClientStreams, caller: RemoteCaller
+        self, sessions: RequestStreams, streams: ClientStreams, caller: RemoteCaller
     ) -> None:
         super().__init__(streams, caller)
         self._sessions = sessions

@@ -36,7 +36,7 @@ class WatchStream(ClientStream[Watched]):
     __slots__ = ("_all", "_newest")
 
     def __init__(
-        self, all_streams: "WatchStreams", streams: ClientStreams, caller: RemoteCaller
+        self, all_streams: WatchStreams, streams: ClientStreams, caller: RemoteCaller
     ) -> None:
         super().__init__(streams, caller)
         self._all = all_streams

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -37,8 +37,8 @@ ITEMS_TAG: Final = varint(api.Items.ITEMS_FIELD_NUMBER << 3 | 2)
 CHANGES_TAG: Final = varint(api.Changes.CHANGES_FIELD_NUMBER << 3 | 2)
 """The start of an encoded element of these repeated fields. Its length follows."""
 
-Serve: TypeAlias = Callable[[Backend, bytes, TaskCall], Awaitable[None]]
-LeaseMethod: TypeAlias = Callable[[NodeClient, Any, float], Awaitable[Message]]
+type Serve = Callable[[Backend, bytes, TaskCall], Awaitable[None]]
+type LeaseMethod = Callable[[NodeClient, Any, float], Awaitable[Message]]
 
 
 async def serve_get(backend: Backend, message: bytes, context: TaskCall) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
@@ -18,10 +18,8 @@ from kvorum_server.kv.commands.validation import count_txn
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.request_ids import DIGEST_BYTES
 
-M = TypeVar("M", bound=Message)
 
-
-def parse(kind: type[M], request: bytes, config: Config) -> M:
+def parse[M: Message](kind: type[M], request: bytes, config: Config) -> M:
     """Parse `request`. Raise InvalidRequest if it is malformed or has unknown fields, and
     LimitExceeded if it is too large.
     """

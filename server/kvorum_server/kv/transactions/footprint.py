@@ -17,7 +17,7 @@ class KeySet(NamedTuple):
     keys: frozenset[bytes]
     ranges: frozenset[Span]
 
-    def overlaps(self, other: "KeySet") -> bool:
+    def overlaps(self, other: KeySet) -> bool:
         """Return whether any key belongs to both sets.
 
         >>> [key_set([(b"a", b"c")]).overlaps(key_set([(key, b"")])) for key in (b"b", b"c")]
@@ -25,7 +25,7 @@ class KeySet(NamedTuple):
         """
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
-    def _covers(self, other: "KeySet") -> bool:
+    def _covers(self, other: KeySet) -> bool:
         """Return whether a range of this set contains a key or the start of a range of `other`."""
         return any(
             any(is_in_range(key, start, end) for key in other.keys)
@@ -48,7 +48,7 @@ class Footprint(NamedTuple):
     increments: frozenset[bytes] = frozenset()
     """The keys in ``writes`` whose lock the request shares with other increments."""
 
-    def conflicts_with(self, other: "Footprint") -> bool:
+    def conflicts_with(self, other: Footprint) -> bool:
         writes = self.writes
         if self.increments and other.increments:
             writes = KeySet(writes.keys - (self.increments & other.increments), writes.ranges)

@@ -144,7 +144,7 @@ class Reservation:
         self.phase = ReservationPhase.QUEUED
         self.rank = self.first_rank = 0
 
-    def precedes(self, other: "Reservation") -> bool:
+    def precedes(self, other: Reservation) -> bool:
         """Return whether this reservation gets its keys before `other`."""
         # The client of a reservation that is first may already wait in a later group.
         if other.first_rank:

@@ -187,7 +187,7 @@ class History:
             yield from self._past_row(view, reader, deleted.pop(), revision)
 
     def _past_row(
-        self, view: RowSource, reader: "HistoryReader", row_key: bytes, revision: int
+        self, view: RowSource, reader: HistoryReader, row_key: bytes, revision: int
     ) -> PastRows:
         yield from repeat(None, POINTER_ROWS)
         newest = self._newest(view, row_key[PREFIX_BYTES:], revision)

@@ -63,7 +63,7 @@ class GroupWatch:
     Progress notifications for an earlier position exclude this watch. Its client would otherwise
     resume from there, and receive events from before the watch was created.
     """
-    watch_group: "WatchGroup | None" = None
+    watch_group: WatchGroup | None = None
     """None while the watch is paused."""
 
     def oldest_revision(self, changes: Changes) -> int:

@@ -10,7 +10,7 @@ span stays in the tree after its last watch is removed, so a paused watch can re
 """
 
 from collections.abc import Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 KEY_SPACE_END = b"\x00"
 
@@ -25,11 +25,8 @@ class WatchedRange(Protocol):
         ...
 
 
-AnyWatcher = TypeVar("AnyWatcher", bound=WatchedRange)
-
-
 # mypyc cannot compile a generic dataclass.
-class Span(Generic[AnyWatcher]):
+class Span[AnyWatcher: WatchedRange]:
     """A range [start, end) and its watchers. An empty ``end`` means the end of the key space."""
 
     __slots__ = ("end", "start", "watchers")
@@ -43,7 +40,7 @@ class Span(Generic[AnyWatcher]):
         return not self.end or key < self.end
 
 
-class IntervalNode(Generic[AnyWatcher]):
+class IntervalNode[AnyWatcher: WatchedRange]:
     """A node of the interval tree: the spans that contain ``centre``, and the subtrees of the spans
     entirely below and above it.
 
@@ -57,8 +54,8 @@ class IntervalNode(Generic[AnyWatcher]):
         self,
         centre: bytes,
         spans: list[Span[AnyWatcher]],
-        below: "IntervalNode[AnyWatcher] | None",
-        above: "IntervalNode[AnyWatcher] | None",
+        below: IntervalNode[AnyWatcher] | None,
+        above: IntervalNode[AnyWatcher] | None,
     ) -> None:
         self.centre = centre
         self.by_start = spans
@@ -68,7 +65,7 @@ class IntervalNode(Generic[AnyWatcher]):
         self.above = above
 
 
-class WatchIndex(Generic[AnyWatcher]):
+class WatchIndex[AnyWatcher: WatchedRange]:
     """A set of watchers, indexed by their key ranges.
 
     >>> from collections import namedtuple
@@ -170,7 +167,9 @@ class WatchIndex(Generic[AnyWatcher]):
         self._tree = _tree(sorted(self._spans.values(), key=lambda span: span.start))
 
 
-def _tree(spans: list[Span[AnyWatcher]]) -> IntervalNode[AnyWatcher] | None:
+def _tree[AnyWatcher: WatchedRange](
+    spans: list[Span[AnyWatcher]],
+) -> IntervalNode[AnyWatcher] | None:
     """Build a balanced interval tree from `spans`, which are sorted by start key."""
     if not spans:
         return None

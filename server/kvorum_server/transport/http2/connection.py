@@ -9,7 +9,7 @@ and graceful shutdown. Times are monotonic seconds.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvorum_server.transport.http2.authority import AuthorityRepair
 from kvorum_server.transport.http2.budgets import ReplyBudget, RequestBudget
@@ -34,7 +34,7 @@ from kvorum_server.transport.http2.outbox import PROGRESS_BYTES_MIN, Outbox
 from kvorum_server.transport.pacing import Lane
 from kvorum_server.transport.status import Status
 
-Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
+type Route = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
 """Attaches a handler to a new call, given its headers, or rejects the call. May raise BadRequest.
 """
 

@@ -2,12 +2,12 @@
 
 import struct
 import zlib
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import quote
 
 from kvorum_server.transport.status import ERROR_KEY, Metadata, Status
 
-Headers: TypeAlias = list[tuple[bytes, bytes]]
+type Headers = list[tuple[bytes, bytes]]
 
 PREFIX_BYTES: Final = 5
 PREFIX: Final = struct.Struct(">BI")

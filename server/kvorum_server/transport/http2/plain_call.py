@@ -68,11 +68,11 @@ class PlainQueue:
         self._running: set[PlainCall] = set()
         self._waiting: dict[PlainCall, bytes] = {}
 
-    def add(self, call: "PlainCall", request: bytes) -> None:
+    def add(self, call: PlainCall, request: bytes) -> None:
         self._waiting[call] = request
         self._start_next()
 
-    def remove(self, call: "PlainCall") -> None:
+    def remove(self, call: PlainCall) -> None:
         self._waiting.pop(call, None)
         if call in self._running:
             self._running.remove(call)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, ErrorCode
 from kvorum_proto.text.shorten import shorten
@@ -15,9 +15,9 @@ from kvorum_server.transport.http2.messages import BadRequest, parse_timeout
 from kvorum_server.transport.remote_caller import RemoteCaller, token_in
 from kvorum_server.transport.status import ERROR_KEY, Status
 
-HeaderFields: TypeAlias = tuple[tuple[bytes, bytes], ...]
-OpenCall: TypeAlias = Callable[[Call], CallHandler]
-CallKey: TypeAlias = tuple[bytes, bytes, bool]
+type HeaderFields = tuple[tuple[bytes, bytes], ...]
+type OpenCall = Callable[[Call], CallHandler]
+type CallKey = tuple[bytes, bytes, bool]
 """A call's path and credentials, and whether it requires a leader."""
 
 PACKAGE: Final = "kvorum.v1."

@@ -63,7 +63,7 @@ class Http2Server:
 
     def serve(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
-    ) -> "Http2Protocol":
+    ) -> Http2Protocol:
         """Start serving `transport`. `first` holds the bytes that were already received."""
         # A timeout for the first request is useless here, because gRPC clients keep unused
         # connections and would just reconnect. Pings detect dead clients instead.
@@ -82,7 +82,7 @@ class Http2Server:
         protocol.data_received(first)
         return protocol
 
-    def forget(self, protocol: "Http2Protocol") -> None:
+    def forget(self, protocol: Http2Protocol) -> None:
         self._protocols.pop(protocol, None)
         if not self._protocols and self._timer is not None:
             self._timer.cancel()

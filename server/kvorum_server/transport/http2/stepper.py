@@ -14,7 +14,7 @@ from kvorum_server.transport.pacing import Lane
 
 _ENDED: Final = object()
 
-_steppers: Final[list["Stepper"]] = []
+_steppers: Final[list[Stepper]] = []
 """The steppers whose coroutines are running, innermost last."""
 
 
@@ -39,7 +39,7 @@ class Pending:
         """Try to stop the operation. Return False if it will still complete soon."""
         return True
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         if self.is_done:
             return
         if _steppers:  # a stepped coroutine is awaiting this, not a task
@@ -81,7 +81,7 @@ class Stepper:
                 awaited = self._work.throw(asyncio.CancelledError())
             else:
                 awaited = next(self._work, _ENDED)  # catching StopIteration is much slower
-        except (StopIteration, asyncio.CancelledError):
+        except StopIteration, asyncio.CancelledError:
             awaited = _ENDED
         except Exception as error:  # noqa: BLE001 - reported, like the exception of a task
             failed, self._failed = self._failed, None

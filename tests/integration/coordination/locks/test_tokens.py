@@ -109,7 +109,7 @@ async def test_owned_warns_after_an_acquisition_in_a_thread(blocking, offload):
 
 async def test_owned_warns_after_an_acquisition_in_another_task(kv):
     lock = kv.lock("wrapped")
-    token = await asyncio.shield(lock.acquire())  # like `wait_for` in Python 3.11
+    token = await asyncio.shield(lock.acquire())  # acquires in another task
     with pytest.warns(UserWarning, match=r"'owned' is false.*release\(token\)"):
         assert not lock.owned
     await lock.release(token)

@@ -43,7 +43,7 @@ INVALID, LIMIT, MALFORMED = (
 )
 
 
-def code(submission: Submission) -> "ErrorCode | None":
+def code(submission: Submission) -> ErrorCode | None:
     error = Validator(CONFIG).check(submission)
     assert error is None or error.message, "every rejection has a message"
     return None if error is None else error.code
@@ -204,7 +204,7 @@ SEQUENTIAL = Operation(put=Put(key=b"a", sequential=True))
     ],
 )
 def test_sequential_put_conflicts_with_any_key_it_may_write(
-    other: Operation, expected: "ErrorCode | None"
+    other: Operation, expected: ErrorCode | None
 ) -> None:
     config = Config()
     error = Validator(config).check(txn(SEQUENTIAL, other))

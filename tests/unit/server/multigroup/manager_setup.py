@@ -7,7 +7,6 @@ of machines whose network the test controls.
 
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import TypeVar
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FEATURE_LEVEL
@@ -277,10 +276,7 @@ class Machine:
         return item.item.value if item.HasField("item") else None
 
 
-AnyMachine = TypeVar("AnyMachine", bound=Machine)
-
-
-def bootstrap_single_node(machine: AnyMachine) -> AnyMachine:
+def bootstrap_single_node[AnyMachine: Machine](machine: AnyMachine) -> AnyMachine:
     """Bootstrap a new machine as a single-node cluster and wait for its election."""
     machine.turn(Bootstrapped(bootstrap_record([machine.identity], machine.config)))
     machine.settle()

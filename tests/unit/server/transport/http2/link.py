@@ -67,7 +67,7 @@ class Node:
 
     def connect(
         self, *, window: int = WINDOW_MAX, connection_window: int = WINDOW_MAX, streams: int = 5000
-    ) -> "Link":
+    ) -> Link:
         link = Link(self, window, connection_window, streams)
         self.links.append(link)
         link.exchange()
