@@ -93,8 +93,9 @@ def test_generated_module_matches_proto_file(proto: Path) -> None:
 @pytest.mark.parametrize("proto", PROTOS, ids=lambda path: path.name)
 def test_generated_module_supports_oldest_protobuf_runtime(proto: Path) -> None:
     text = (DIRECTORY / f"{proto.stem}_pb2.py").read_text(encoding="utf-8")
-    assert "# Protobuf Python Version: 4.25." in text, "wrong protoc version: run `make proto`"
-    assert "ValidateProtobufRuntimeVersion" not in text
+    (version,) = re.findall(r"# Protobuf Python Version: (\S+)", text)
+    project = (DIRECTORY.parents[1] / "pyproject.toml").read_text(encoding="utf-8")
+    assert f'"protobuf>={version}"' in project, "an older runtime rejects the module at import"
     assert (DIRECTORY / f"{proto.stem}_pb2.pyi").exists()
 
 
