@@ -135,6 +135,19 @@ def as_whole(value: int, name: str, maximum: int = INT64_MAX) -> int:
     return value
 
 
+def common_prefix(keys: Sequence[bytes]) -> bytes:
+    """Return the longest prefix of all `keys`, of which there must be at least one.
+
+    >>> common_prefix([b"a/2", b"a/10", b"a/1"]), common_prefix([b"a", b"ab"])
+    (b'a/', b'a')
+    """
+    lowest, highest = min(keys), max(keys)
+    if highest.startswith(lowest):
+        return lowest
+    length = next(at for at, byte in enumerate(lowest) if byte != highest[at])
+    return lowest[:length]
+
+
 def prefix_end(prefix: bytes) -> bytes:
     """Return the exclusive upper bound of the range of keys that start with `prefix`.
 

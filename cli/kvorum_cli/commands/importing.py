@@ -38,7 +38,7 @@ from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.commands.key_files import FORMATS, EntryReader, FileEntry
 from kvorum_cli.commands.kv import quoted_key
 from kvorum_cli.commands.progress import Show, progress_bar
-from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
+from kvorum_cli.commands.undo_hint import UndoHint, shell_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
@@ -157,9 +157,9 @@ class Spool:
         self._batch_bytes += size
         self.size_bytes += size
         if not self.count:
-            self.prefix = common_prefix(key, key)  # cuts the key at a zero byte
+            self.prefix = shell_prefix(key, key)  # cuts the key at a zero byte
         elif not key.startswith(self.prefix):
-            self.prefix = common_prefix(self.prefix, key)
+            self.prefix = shell_prefix(self.prefix, key)
         self.count += 1
         measures: list[tuple[str, float]] = [("key", len(key)), ("value", len(value))]
         if ttl is not None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
-from kvorum_cli.internals.features import before_prepared_deletes, readable_point
+from kvorum_cli.internals.features import before_prepared_deletes, common_prefix, readable_point
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import write_note
 from kvorum_proto.text.quoting import as_typed
@@ -99,14 +99,13 @@ class UndoHint:
         write_note(f"to undo{caution}: kvorum revert {' '.join(map(as_typed, words))}")
 
 
-def common_prefix(first: bytes, second: bytes) -> bytes:
+def shell_prefix(first: bytes, second: bytes) -> bytes:
     """Return the longest common prefix that a shell can pass as an argument."""
-    common = os.path.commonprefix([first, second]) or b""  # noqa: RUF071 - keys, not paths
-    return common.partition(b"\0")[0]
+    return common_prefix([first, second]).partition(b"\0")[0]
 
 
 def range_prefix(start: bytes, end: bytes) -> bytes:
-    """Return a `common_prefix` of the keys in [`start`, `end`)."""
+    """Return a `shell_prefix` of the keys in [`start`, `end`)."""
     if end and end[-1]:  # `end` is exclusive: ["a/", "a0") has the prefix "a/"
         end = end[:-1] + bytes([end[-1] - 1])
-    return common_prefix(start, end)
+    return shell_prefix(start, end)

@@ -13,7 +13,7 @@ from kvorum._kv import past_cuts
 from kvorum._kv.fencing import fencing_of
 from kvorum._kv.packs import PackedPuts
 from kvorum._kv.timeline import Timeline, key_or_prefix
-from kvorum._operations import FIRST_KEY, TO_THE_END, prefix_end
+from kvorum._operations import FIRST_KEY, TO_THE_END, common_prefix, prefix_end
 from kvorum._recipes.queues.info import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
 from kvorum._undo.reach import undo_since
@@ -30,6 +30,7 @@ __all__ = [
     "JobState",
     "apply_txn",
     "before_prepared_deletes",
+    "common_prefix",
     "delete_atomically",
     "grant_atomically",
     "has_expired",

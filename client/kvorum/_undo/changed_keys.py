@@ -9,8 +9,9 @@ from typing import NamedTuple
 from kvorum._errors import InvalidRequest
 from kvorum._kv.scans import get_at
 from kvorum._kv.timeline import Timeline
+from kvorum._operations import common_prefix
 from kvorum._types import Item
-from kvorum._undo.history import Change, Span, common_prefix, is_series, signature_of, writes
+from kvorum._undo.history import Change, Span, is_series, signature_of, writes
 from kvorum._undo.plan import Revert, differences
 from kvorum._undo.removed_ttls import RemovedTtls
 from kvorum._undo.revert import READ_KEYS_MAX

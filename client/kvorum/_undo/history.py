@@ -5,13 +5,12 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from os.path import commonprefix
 from typing import NamedTuple
 
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
-from kvorum._operations import top_folder
+from kvorum._operations import common_prefix, top_folder
 from kvorum._types import Event, Time
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.kv_pb2 import WatchEvent
@@ -222,10 +221,6 @@ async def writes(changes: AsyncIterator[Change]) -> AsyncIterator[tuple[int, lis
         write.append(change)
     if write:
         yield write_group, write
-
-
-def common_prefix(keys: list[bytes]) -> bytes:
-    return commonprefix(keys) or b""  # noqa: RUF071 - not paths
 
 
 def _kind_of(write: list[HistoryEvent]) -> str:

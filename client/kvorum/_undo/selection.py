@@ -1,12 +1,11 @@
 """The keys and the actions that a revert is limited to."""
 
-import os
 import re
 from collections.abc import Callable, Iterable
 
 from kvorum._errors import InvalidRequest
 from kvorum._kv.timeline import key_or_prefix
-from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, as_key, glob_of
+from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, as_key, common_prefix, glob_of
 from kvorum._types import Bytes
 
 WRITES = ("restore", "change", "delete")
@@ -49,7 +48,7 @@ class RevertSelection:
         elif everything:
             prefix = b""
         elif patterns:
-            common = os.path.commonprefix(patterns) or b""  # noqa: RUF071 - not paths
+            common = common_prefix(patterns)
             prefix = re.split(rb"[*?[]", common)[0]  # up to the first wildcard
             if not prefix:
                 raise InvalidRequest(

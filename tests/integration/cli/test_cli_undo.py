@@ -10,7 +10,7 @@ import pytest
 
 from kvorum import Client, InvalidRequest, RevertConflict
 from kvorum._kv.timeline import Timeline
-from kvorum_cli.commands.undo_hint import common_prefix, range_prefix
+from kvorum_cli.commands.undo_hint import range_prefix, shell_prefix
 from kvorum_cli.main import run
 from kvorum_cli.views.output import escape
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster
@@ -46,7 +46,7 @@ def undo_of(cluster, capsysbinary):
 
 
 def test_common_prefix_ends_before_a_difference_or_a_zero_byte():
-    assert common_prefix(b"a/1", b"a/2") == common_prefix(b"a/\0b", b"a/\0c") == b"a/"
+    assert shell_prefix(b"a/1", b"a/2") == shell_prefix(b"a/\0b", b"a/\0c") == b"a/"
 
 
 def test_range_prefix_does_not_include_the_end():
