@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from kvorum._blocking.wrappers import Blocking, Entry, releasing
 from kvorum._errors import ClientClosed
+from kvorum._exit_stacks import is_lookup_of_stack
 from kvorum._io.loop_thread import LoopThread
 from kvorum._io.process import INHERITED, current_process
 
@@ -89,8 +90,10 @@ class _Exit:
     """
 
     def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:
-        if twin is None:  # looked up on the class, as `ExitStack` does
+        if twin is None:  # looked up on the class
             return _exit_without_with
+        if is_lookup_of_stack():
+            return functools.partial(_exit_without_with, twin)
         # A `with` statement looks up `__exit__`, which runs this code, just before `__enter__`.
         block = _entering.block = _Block(twin)
 

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from kvorum._errors import InvalidRequest
+from kvorum._exit_stacks import is_lookup_of_stack
 
 
 @dataclass(eq=False)
@@ -84,6 +85,8 @@ class ExitOfBlock:
         self.__wrapped__ = method  # `unittest.mock` detects async methods through this name
 
     def __get__(self, transaction: Any, kind: type) -> Callable[..., Awaitable[None]]:
-        if transaction is None:  # looked up on the class, as `AsyncExitStack` does
+        if transaction is None:  # looked up on the class
             return self.__wrapped__
+        if is_lookup_of_stack():
+            return partial(self.__wrapped__, transaction)
         return partial(self.__wrapped__, transaction, _block=transaction._blocks.expect())

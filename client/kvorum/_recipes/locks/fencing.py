@@ -132,7 +132,7 @@ class _ExitOfLock:
     """
 
     def __get__(self, access: _Access | None, kind: type) -> Callable[..., None]:
-        if access is None:  # looked up on the class, as `ExitStack` does
+        if access is None:  # looked up on the class
             return lambda access, *error: access.__exit__(*error)
         return access.resource._inside.__exit__
 
