@@ -53,12 +53,13 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
     coordination/queues/test_delivery.py recovery/test_backup.py recovery/test_repair.py \
     security/test_tls.py)
 # The tests of the client library and the CLI for Python 3.15. Several depend on the internals of asyncio.
-NEWEST_TESTS  := tests/unit/client tests/unit/proto tests/unit/cli/test_platforms.py \
+# Tests that run a node in their own process are excluded.
+NEWEST_TESTS  := tests/unit/client tests/unit/proto --ignore=tests/unit/client/test_observability.py \
   $(addprefix tests/integration/,cli/test_cli.py client/test_client.py coordination/test_counters.py \
-    coordination/test_transaction_threads.py coordination/queues/test_delivery.py) \
+    coordination/test_transaction_blocks.py coordination/test_transaction_threads.py \
+    coordination/queues/test_delivery.py) \
   $(addprefix tests/integration/coordination/locks/test_,admission.py blocks.py contexts.py decorators.py \
-    elections.py exclusion.py generators.py rejected_uses.py tokens.py) \
-  $(addprefix $(SCENARIOS)/locks/test_,contexts.py fenced_blocks.py periodic_jobs.py targets.py)
+    elections.py exclusion.py generators.py rejected_uses.py tokens.py)
 
 CORES     := $(shell getconf _NPROCESSORS_ONLN)
 WORKERS   ?= $(shell echo $$((2 * $(CORES))))
@@ -242,8 +243,9 @@ oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies t
 
 .PHONY: newest
 newest: $(INSTALLED) $(NEWEST_READY) ## Test the client library and the CLI on NEWEST_PYTHON=python3.15, with nodes from .venv
+	@$(BIN)/mypy --python-version 3.15 --enable-error-code deprecated
 	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" $(NEWEST_VENV)/bin/pytest --numprocesses auto --dist loadfile \
-	  $(NEWEST_TESTS) -k 'not up_' $(ARGS)
+	  $(NEWEST_TESTS) $(ARGS)
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing

@@ -21,7 +21,7 @@ from typing import ClassVar, Self
 from kvorum import TLS, AsyncClient, Client, KvorumError, LeaseNotFound, NodeStatus, Transport
 from kvorum.testing import _ports
 from kvorum_proto.levels import OLDEST_LEVEL
-from tests.kit.fork_server import NODE_PYTHON, SERVER, Forked, ForkServer
+from tests.kit.fork_server import NODE_PYTHON, SERVER, Forked, ForkServer, node_path
 
 WAIT_TIMEOUT_SECONDS = 30.0
 LONG_TTL = 120.0
@@ -148,7 +148,7 @@ class NodeProcess:
         }
         if not self.address.startswith(("127.", "localhost:", "[::1]")):  # in a network namespace
             inherited["KVORUM_INSECURE"] = "true"
-        return inherited | {"PYTHONPATH": python_path(self.modules)} | self.variables
+        return inherited | {"PYTHONPATH": node_path(self.modules)} | self.variables
 
     @property
     def running(self) -> bool:

@@ -29,6 +29,15 @@ NODE_PYTHON = os.environ.get("NODE_PYTHON", sys.executable)
 """The interpreter of nodes. ``make newest`` sets it, because its own cannot run the server."""
 
 
+def node_path(modules: Path | None) -> str:
+    """Return the PYTHONPATH of a node, which starts with `modules` to run another release.
+
+    It omits this interpreter's libraries, because NODE_PYTHON has its own.
+    """
+    sources = [path for path in sys.path if "/lib/python3" not in path]
+    return os.pathsep.join([str(modules), *sources] if modules else sources)
+
+
 class Forked:
     """A forked process, with the subset of ``subprocess.Popen`` that tests use."""
 
@@ -80,9 +89,8 @@ class ForkServer:
         self._resources = ExitStack()
 
     def __enter__(self) -> Self:
-        paths = [str(self._modules), *sys.path] if self._modules else sys.path
         imports = NODE_MODULES if self._modules else NODE_MODULES + CLI_MODULES
-        environment = {"PYTHONPATH": os.pathsep.join(paths), "GRPC_VERBOSITY": "NONE"}
+        environment = {"PYTHONPATH": node_path(self._modules), "GRPC_VERBOSITY": "NONE"}
         self._lock = threading.Lock()
         self._process = subprocess.Popen(
             [NODE_PYTHON, "-m", "tests.kit.fork_server", *imports],

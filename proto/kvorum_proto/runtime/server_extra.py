@@ -25,4 +25,6 @@ MODULES = (
 def installation_problem() -> str | None:
     if all(map(importlib.util.find_spec, MODULES)):
         return None
+    if sys.version_info >= (3, 15):  # rocksdict has no build for it
+        return "the server is not installed: pip install 'kvorum[server]' with Python 3.14"
     return "the server is not installed: pip install 'kvorum[server]'"

@@ -247,17 +247,17 @@ FORK_SCRIPT = """
 import asyncio, os, sys
 from kvorum import AsyncClient
 
-async def main():
-    async with AsyncClient(sys.argv[1], timeout=20) as kv:
-        await kv.put("forked", "before")
-        if os.fork() == 0:
-            sys.exit()
-        os.wait()
-        for number in range(3):
-            await kv.put("forked", str(number))
-        print((await kv.get("forked")).value.decode())
-
-asyncio.run(main())
+# asyncio itself hangs if a child exits in a task, so fork between two runs of the loop.
+with asyncio.Runner() as runner:
+    kv = AsyncClient(sys.argv[1], timeout=20)
+    runner.run(kv.put("forked", "before"))
+    if os.fork() == 0:
+        sys.exit()
+    os.wait()
+    for number in range(3):
+        runner.run(kv.put("forked", str(number)))
+    print(runner.run(kv.get("forked")).value.decode())
+    runner.run(kv.close())
 """
 
 
