@@ -40,11 +40,14 @@ SANDBOX_CONFIG = "/var/lib/kvorum.toml"
 
 SANDBOX = """
 mount --bind "$1" /var/lib
-mount -t tmpfs tmpfs /opt
-mkdir /opt/kvorum /opt/source /opt/python
-mount --bind "$2" /opt/kvorum
-mount --bind "$3" /opt/source
-mount --bind "$4" /opt/python
+# The sources of these mounts may be in /opt, so replace that directory last.
+mkdir -p "$1/../opt" && cd "$1/../opt"
+mkdir -p -m 755 kvorum source python && chmod 755 .
+mount --bind "$2" kvorum
+mount --bind "$3" source
+mount --bind "$4" python
+mount --rbind . /opt
+cd "$OLDPWD"
 shift 4
 exec "$@"
 """

@@ -189,7 +189,8 @@ def fetch(
                 "\n".join(response.headers.get_all("Set-Cookie", ())),
             )
     except urllib.error.HTTPError as error:
-        return error.code, error.read().decode(), ""
+        with error:
+            return error.code, error.read().decode(), ""
 
 
 @pytest.mark.parametrize("user", USERS)
