@@ -119,3 +119,23 @@ def test_member_stays_until_the_replacement_of_its_replacement_has_caught_up(par
                 assert {group.voters for group in membership.groups} == {("n1", "n3", "n5")}
 
         setup.enter(program).start()
+
+
+@pytest.mark.parametrize("name", ["n2", "n4"])
+def test_member_that_waits_for_its_replacement_updates_its_address(name):
+    with quiet_cluster(nodes=3, replicas=3) as setup:
+        cluster = setup.cluster
+
+        async def program(process):
+            async with process.client(timeout=30) as kv:
+                old = cluster.nodes[1]
+                await join_and_fail(kv, cluster, "n2", name)
+                old.crash(power_loss=False)
+                old.port, old.address = 7500, "n2:7500"
+                old.start()
+                cluster.links_changed()
+                await asyncio.sleep(20)
+                (member,) = (one for one in await kv.members() if one.identity == old.identity)
+                assert (member.leaving, member.address) == (True, "n2:7500")
+
+        setup.enter(program).start()
