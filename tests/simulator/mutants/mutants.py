@@ -162,11 +162,7 @@ MUTANTS = (
     Mutant(state.keep_unreadable_sector, "kvorum 0.5.0", profiles.no_faults, "bad sectors"),
     Mutant(state.forget_history_size_at_restart, "design: undo", profiles.quick_restarts),
     Mutant(state.compact_before_flush, "Raft paper, section 7", profiles.frequent_checkpoints),
-    Mutant(
-        state.pin_old_segments,
-        "kvorum 0.1.0",
-        together(profiles.catalog_without_quorum, profiles.paxos),
-    ),
+    Mutant(state.pin_old_segments, "kvorum 0.1.0", profiles.paxos, "stalled catalog"),
     Mutant(shell.confirm_unsynced_write, "etcd#14370", profiles.power_losses),
     # Streams
     Mutant(shell.forget_peer_hellos, "design: identities", profiles.old_disks),

@@ -7,6 +7,7 @@ from tests.simulator.scenarios import (
     abandoning,
     half_broken,
     holding,
+    stalled_catalog,
     sustained_loads,
     unreadable_states,
 )
@@ -76,6 +77,7 @@ SCENARIOS = (
     *unreadable_states.FAULTS,
     holding.NAME,
     abandoning.NAME,
+    stalled_catalog.NAME,
 )
 
 
@@ -85,7 +87,7 @@ def run_scenario(
     """Run the scenario called `name`. Failures are reported, not raised."""
     if name in UNDER_LOAD:
         return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
-    for module in (holding, abandoning):
+    for module in (holding, abandoning, stalled_catalog):
         if name == module.NAME:
             return module.report_of(seed, profile=profile, print_lines=print_lines)
     for module in (half_broken, unreadable_states):
