@@ -1,5 +1,5 @@
-"""The only two checks of frames: whether a generator runs a `with` statement, and whether the code
-that has entered a `contextmanager` helper is still running.
+"""Two checks of frames: whether a generator runs a `with` statement, and whether the code that has
+entered a `contextmanager` helper is still running. The only other check is in `_exit_stacks`.
 """
 
 import sys
