@@ -262,7 +262,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def _end_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         """Close an abandoned asynchronous generator."""
-        self.call_soon(self.create_task, generator.aclose())
+        # The loop of a killed process never runs again, so `aclose` is called only in the callback.
+        self.call_soon(lambda: self.create_task(generator.aclose()))
 
     # --- Futures and tasks ---
 
