@@ -89,7 +89,7 @@ class Login:
         """The addresses at which to renew the token, least recently used first."""
         self._renewal: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self.renewed_token = ""
-        """The result of the last renewal, which open streams present to outlast their own token."""
+        """The token of the last repeated login. Open streams present it to outlast their own."""
         self._is_closed = False
 
     @property
@@ -167,7 +167,6 @@ class Login:
             with contextlib.suppress(StreamBroken):
                 await self._log_in(address, dial)
             if self._ends_at > ends_at:
-                self.renewed_token = self._token
                 return
         self._schedule_renewal()
 
@@ -236,6 +235,8 @@ class Login:
         if boot_time() + response.seconds < self._ends_at:
             # Keep the token that lasts longer. A node without a quorum reports a short lifetime.
             return None
+        if self._token:
+            self.renewed_token = response.token
         self._token = response.token
         self._expects_token = True
         self._ends_at = boot_time() + response.seconds

@@ -80,6 +80,15 @@ async def test_invalidated_token_breaks_one_stream_then_is_replaced() -> None:
     assert await connect(node, login) == b"hello"
 
 
+async def test_login_after_a_rejected_token_renews_the_open_streams() -> None:
+    node, login = Node(), Login("ann", "correct horse")
+    await connect(node, login)
+    assert login.renewed_token == ""
+    login.discard_token("t1")
+    await connect(node, login)
+    assert login.renewed_token == "t2"
+
+
 async def test_token_rejected_before_the_first_write_is_replaced() -> None:
     class Rejected(FakeStream):
         async def write(self, frame: bytes) -> None:
