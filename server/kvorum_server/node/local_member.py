@@ -145,6 +145,7 @@ class LocalMember:
             discovers=bool(config.discovery_srv),
             members=directory.contacts(),
             expected=frozenset(roster.expected if roster else ()),
+            moved_names=roster.moved_names() if roster else {},
             removed=frozenset(roster.removed if roster else ()),
             removed_names=frozenset(
                 member.name for member in (roster.removed.values() if roster else ())

@@ -110,6 +110,17 @@ class Roster:
         found = [member for member in self.members.values() if member.name == name]
         return min(found, key=lambda member: member.leaving_since, default=None)
 
+    def moved_names(self) -> dict[str, str]:
+        """Return the address of each expected node whose name a member at another address has, or
+        once had.
+        """
+        return {
+            name: newcomer.address
+            for name, newcomer in self.expected.items()
+            for member in (*self.members.values(), *self.removed.values())
+            if member.name == name and member.address != newcomer.address
+        }
+
     def predecessors(self, identity: NodeId) -> list[NodeId]:
         """Return the leaving members that `identity` replaces, directly or through a replacement
         that was itself replaced.

@@ -98,6 +98,14 @@ def test_rejection_includes_remedy(own: LocalNode, output: PeerHello, reason: st
     assert "\n" not in str(refused.value)
 
 
+@pytest.mark.parametrize("address", ["old:7400", "0.0.0.0:7400"])
+def test_node_with_reused_name_waits_unless_it_has_the_expected_address(address: str) -> None:
+    own = dataclasses.replace(MEMBER, expected=frozenset({"n2"}), moved_names={"n2": "new:7400"})
+    validate_hello(own, hello(FRESH, identity=9, joining=True, address="new:7400"))
+    with pytest.raises(NotExpected, match=f"not at {address}; .* --advertise new:7400"):
+        validate_hello(own, hello(FRESH, identity=9, joining=True, address=address))
+
+
 def test_nodes_with_different_srv_records_wait() -> None:
     """The error must be NotExpected, which lets the nodes retry. A plain HandshakeRejected would
     stop both nodes.
