@@ -4,7 +4,7 @@
 release lacks, so that it can record them again:
 
     PYTHONPATH=build/releases/84c441a51e466ad34d357f0d2f82b4928e9d571a:. \\
-        .venv/bin/python -m tests.unit.server.placement.old_catalog_logs
+        .venv/bin/python -m tests.unit.server.old_entries.old_catalog_logs
 """
 
 import hashlib

@@ -18,8 +18,8 @@ from tests.unit.server.multigroup.manager_setup import (
     bootstrap_record,
     encoded,
 )
+from tests.unit.server.old_entries.old_catalog_logs import ENTRIES, RECORDED, SEEDS, digest_of
 from tests.unit.server.placement.catalog_setup import Catalog
-from tests.unit.server.placement.old_catalog_logs import ENTRIES, RECORDED, SEEDS, digest_of
 
 PARTS = 8
 
