@@ -16,8 +16,7 @@ import kvorum
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
-from kvorum_server.config.options import Config
-from kvorum_server.placement.catalog import CatalogMachine
+from kvorum_server.placement.catalog import CatalogMachine, Config  # 0.8.0 defines Config elsewhere
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
 from tests.kit.memory_engine import MemoryEngine

@@ -10,8 +10,7 @@ from pathlib import Path
 from random import Random
 
 from kvorum_proto.command_pb2 import CommandBatch, Item, Query, Result, Submission
-from kvorum_server.config.options import MIB, Config
-from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.machine import Config, KvMachine  # 0.8.0 defines Config elsewhere
 from kvorum_server.kv.rows import SESSION_RESULT, SESSION_ROW
 from kvorum_server.kv.versions.timeline import ENTRY_TIME, TIME_TAG
 from kvorum_server.storage.overlay import Overlay
@@ -23,6 +22,7 @@ from tests.unit.server.old_entries.random_commands import RandomCommands
 RECORDED = Path(__file__).with_name("recorded.json")
 SEEDS = 100
 ENTRIES = 120
+MIB = 1 << 20
 
 
 class Partition:
