@@ -12,6 +12,7 @@ import pytest
 
 from bench import costs, etcd_api, go_client
 from bench.etcd_nodes import EtcdSystem
+from tests.integration.support.released import PREVIOUS, installed
 
 ROOT = Path(__file__).resolve().parents[3]
 SHORT = ("--rounds", "1", "--seconds", "0.2", "--keys", "100")
@@ -52,6 +53,16 @@ def test_python_benchmark_names_the_other_interpreter(tmp_path: Path) -> None:
         pytest.skip(reason)
     (result,) = run_benchmark(tmp_path, "python", "--rows", "get-1", "--python", sys.executable)
     assert result["baseline_name"] == f"Python {platform.python_version()}"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)  # the release may have to be built
+def test_revisions_benchmark_runs_the_clients_of_the_previous_release(tmp_path: Path) -> None:
+    baseline = str(installed(PREVIOUS))
+    rows = ["put-1-asyncio", "put-1-blocking"]
+    results = run_benchmark(tmp_path, "revisions", "--baseline", baseline, "--rows", ",".join(rows))
+    assert [result["name"] for result in results] == rows
+    assert all(result["baseline_rounds"][0]["operations"] for result in results)
 
 
 @pytest.mark.slow
