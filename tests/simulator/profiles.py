@@ -515,9 +515,9 @@ def wide_elections(options: Options) -> Options:
 
 
 def catalog_without_quorum(options: Options) -> Options:
-    """Isolate two of five nodes for long periods. For Multi-Paxos.
+    """Partition five nodes at random for long periods. For Multi-Paxos.
 
-    The two nodes can still write keys, but their catalog has no quorum.
+    Two nodes that are cut off with the leader can still write keys, but the catalog has no quorum.
     """
     pairs = write_quorum_of_two(options)
     config = replace(
