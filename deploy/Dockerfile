@@ -1,6 +1,6 @@
 # Image with the server and the CLI. Build it from the repository root:
 #
-#   docker build --tag kvorum:0.9 --file deploy/Dockerfile .
+#   docker build --tag kvorum:0.10 --file deploy/Dockerfile .
 
 ARG PYTHON=3.14
 

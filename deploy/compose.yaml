@@ -8,7 +8,7 @@
 name: kvorum
 
 x-kvorum: &kvorum
-  image: kvorum:0.9
+  image: kvorum:0.10
   pull_policy: never # the service `certificates` builds the image, and the others wait for it
   environment:
     KVORUM_INITIAL_CLUSTER: n1=n1:7400,n2=n2:7400,n3=n3:7400

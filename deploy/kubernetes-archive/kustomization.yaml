@@ -8,4 +8,4 @@ resources:
   - network-policy.yaml
 images:
   - name: kvorum
-    newTag: "0.9"
+    newTag: "0.10"

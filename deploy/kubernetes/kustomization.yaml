@@ -12,4 +12,4 @@ resources:
   - network-policy.yaml
 images:
   - name: kvorum
-    newTag: "0.9"
+    newTag: "0.10"

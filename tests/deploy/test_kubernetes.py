@@ -75,7 +75,7 @@ def test_resources_refer_to_each_other_consistently(resources: dict[tuple[str, s
         selector = resources[kind, name]["spec"][field]
         assert selector.get("matchLabels", selector) == labels
     (container,) = nodes["template"]["spec"]["containers"]
-    assert container["image"] == "kvorum:0.9"
+    assert container["image"] == "kvorum:0.10"
     assert container["securityContext"]["readOnlyRootFilesystem"]
     mounted = {mount["mountPath"] for mount in container["volumeMounts"]}
     assert mounted == {"/var/lib/kvorum", "/tls", "/tmp"}, "kvorum-server verify needs /tmp"
