@@ -1,7 +1,5 @@
 """Create a client from the global options, and run a command's requests with it."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

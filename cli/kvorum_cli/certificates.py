@@ -8,8 +8,6 @@ intermediate certificates are appended to each issued certificate file.
 Import this module lazily: it requires ``cryptography``, which only the server extra installs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

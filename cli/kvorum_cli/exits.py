@@ -4,8 +4,6 @@ Both are part of the interface; ``docs/reference/cli.md`` lists the codes. A com
 raises :class:`Stop`. ``sdk_errors`` converts the SDK errors that a command does not handle.
 """
 
-from __future__ import annotations
-
 import sys
 from enum import IntEnum
 

@@ -1,7 +1,5 @@
 """Open file arguments, where ``-`` is a standard stream."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

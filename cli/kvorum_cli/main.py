@@ -6,8 +6,6 @@ closed output pipe (``kvorum scan | head``) ends the command silently. An unexpe
 bug: it keeps its traceback and has its own exit code.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

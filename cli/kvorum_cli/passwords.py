@@ -1,7 +1,5 @@
 """Read passwords from a prompt or a file, never from arguments, which other users can see."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """Temporary signal handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

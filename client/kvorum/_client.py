@@ -1,7 +1,5 @@
 """The asyncio client, assembled from one mixin class per topic."""
 
-from __future__ import annotations
-
 from kvorum._cluster.backup import BackupMethods
 from kvorum._cluster.identity import IdentityMethods
 from kvorum._cluster.members import MemberMethods

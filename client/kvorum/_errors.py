@@ -10,8 +10,6 @@ leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the 
 `UnknownOutcome` or `Unavailable`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvorum_proto import command_pb2 as wire
@@ -123,7 +121,8 @@ class Conflict(KvorumError):
 
     is_temporary = True
 
-    def __init__(self, message: str, current: Item | None) -> None:
+    # The quotes keep `inspect.signature` working, because `Item` is not imported at run time.
+    def __init__(self, message: str, current: "Item | None") -> None:  # noqa: UP037
         super().__init__(message)
         self.current = current
 

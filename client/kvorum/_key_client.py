@@ -1,7 +1,5 @@
 """The base of `AsyncClient`: its options, its life cycle and the methods for keys."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -5,6 +5,8 @@ pytest loads this module in every project that has kvorum installed. It is there
 `kvorum_redirect`.
 """
 
+# Older versions of pytest, such as 8.3, evaluate the annotations of fixtures. Without this import,
+# the names under TYPE_CHECKING would fail every test run in a project that has such a version.
 from __future__ import annotations
 
 import atexit

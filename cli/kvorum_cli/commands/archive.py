@@ -1,7 +1,5 @@
 """``kvorum backup follow``, ``unfollow``, and the output of ``inspect`` for an archive."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

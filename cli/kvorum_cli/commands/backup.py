@@ -5,8 +5,6 @@ renamed once it is complete and synced. ``inspect`` verifies a file offline. The
 are in ``archive.py`` and ``restore.py``.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

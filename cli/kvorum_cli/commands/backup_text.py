@@ -1,7 +1,5 @@
 """The wording and the argument that the ``backup`` commands share."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

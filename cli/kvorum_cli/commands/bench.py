@@ -4,8 +4,6 @@ The progress bar is a plain line of text, redrawn four times per second. A rich 
 block the event loop for milliseconds and distort the percentiles.
 """
 
-from __future__ import annotations
-
 import sys
 
 import click

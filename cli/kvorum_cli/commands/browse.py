@@ -1,7 +1,5 @@
 """The commands that find keys: ls and du."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

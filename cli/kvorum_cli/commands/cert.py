@@ -4,8 +4,6 @@ Each issuing command also prints the next step. The files are written by
 ``kvorum_cli/certificates.py``.
 """
 
-from __future__ import annotations
-
 import importlib.util
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

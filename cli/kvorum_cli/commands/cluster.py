@@ -4,8 +4,6 @@
 ones with the reason. The other commands are ordinary requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -3,8 +3,6 @@
 The script runs ``kvorum`` for every completion.
 """
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
 

@@ -4,8 +4,6 @@ An atomic counter is an ordinary key, so ``kvorum incr`` works on it too. A stri
 stored across several keys, so that several nodes can process additions.
 """
 
-from __future__ import annotations
-
 import click
 
 from kvorum import AsyncClient, Counter, DeadlineExceeded, Fence, Unavailable

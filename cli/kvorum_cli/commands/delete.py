@@ -1,7 +1,5 @@
 """``kvorum delete``: delete a key or a range of keys."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """``kvorum doctor``: report problems of this machine and the cluster, most severe first."""
 
-from __future__ import annotations
-
 import dataclasses
 import importlib.util
 import time

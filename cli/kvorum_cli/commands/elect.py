@@ -3,8 +3,6 @@
 An election is a lock with a visible holder, so this module builds on ``commands.lock``.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """The ``.env`` files that ``kvorum import`` reads and ``kvorum scan --env`` prints."""
 
-from __future__ import annotations
-
 import io
 import logging
 import re

@@ -1,7 +1,5 @@
 """``kvorum export``: write keys, values and remaining TTLs as JSON Lines."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

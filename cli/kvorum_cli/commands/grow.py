@@ -8,8 +8,6 @@ A rerun after an interruption starts the nodes that were added but are not runni
 existing members unchanged.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """``kvorum history``: list the changes of a key or a prefix."""
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings

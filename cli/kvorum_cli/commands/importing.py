@@ -8,8 +8,6 @@ The import has three steps, so that invalid input changes nothing:
 3. Write the keys in batches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import marshal
 import os

@@ -4,8 +4,6 @@ The standard library parses only complete values. `JsonStream` lets the caller s
 outer arrays and objects itself, and parses each inner value with the standard library.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import json

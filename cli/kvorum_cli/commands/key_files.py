@@ -4,8 +4,6 @@ docs/guide/moving-keys.md describes them. Entries under ``items`` (``kvorum scan
 (etcd) have a known format. All other entries of a file share one format, detected from the fields.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

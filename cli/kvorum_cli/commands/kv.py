@@ -5,8 +5,6 @@ Values come from an argument, a file or standard input (``-``). File contents ar
 including a trailing newline.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import sys

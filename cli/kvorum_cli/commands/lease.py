@@ -4,8 +4,6 @@
 renews automatically. For a single expiring key, ``kvorum put --ttl`` is simpler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

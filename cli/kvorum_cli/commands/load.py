@@ -1,7 +1,5 @@
 """Run the load of ``kvorum bench``: write the keys, warm up, measure, and delete the keys."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -4,8 +4,6 @@ This module has the options and acquires the lock; ``guarded.held_command`` supe
 The user and host names are stored with the lock to identify the holder.
 """
 
-from __future__ import annotations
-
 import asyncio
 import getpass
 import os

@@ -1,7 +1,5 @@
 """``kvorum locks``: find and free a stuck lock."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 import click

@@ -8,8 +8,6 @@ waiting.
 Unknown member names are rejected here, with a suggestion. Most other errors come from the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import difflib
 import sys

@@ -1,7 +1,5 @@
 """``kvorum mirror``: its options, and the output of ``--verify``."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

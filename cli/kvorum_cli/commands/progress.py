@@ -1,7 +1,5 @@
 """The progress bar of the commands that process large files or many keys."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterator

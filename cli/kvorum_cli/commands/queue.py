@@ -6,8 +6,6 @@ worker crashes, the job is delivered again, so each job is processed at least on
 and is stopped before the job can be redelivered.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Callable

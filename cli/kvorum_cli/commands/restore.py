@@ -1,7 +1,5 @@
 """``kvorum backup restore``: its options and its report."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from pathlib import Path
 

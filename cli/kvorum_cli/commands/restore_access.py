@@ -1,7 +1,5 @@
 """Choose the users, roles and revocations for a restore from an archive."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvorum import ArchiveError

@@ -1,7 +1,5 @@
 """``kvorum backup restore --dry-run``: verify the source, and count the changes that it lacks."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -13,8 +13,6 @@ sends it SIGTERM instead. A subprocess that received both signals could be inter
 during its cleanup.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Open the source of ``kvorum backup restore``: a file, a stream, or an archive at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """``kvorum revert``: return a key or a prefix to an earlier state."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import sys

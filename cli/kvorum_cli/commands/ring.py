@@ -3,8 +3,6 @@
 Like ``kvorum status``, the command queries the nodes directly and needs no quorum.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from pathlib import Path

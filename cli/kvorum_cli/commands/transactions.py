@@ -7,8 +7,6 @@ There is deliberately no command to force an outcome, because the client may alr
 commit confirmation. ``resolve`` queries the transaction's primary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 

@@ -5,8 +5,6 @@ ran and lists the result of each operation. A false condition is not an error, b
 with the conflict code so that scripts can detect it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import click

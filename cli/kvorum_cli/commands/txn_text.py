@@ -4,8 +4,6 @@ The grammar is in docs/reference/cli.md. It is deliberately small; range compari
 only in the SDK. Every error is a :class:`TxnSyntaxError` with a line number.
 """
 
-from __future__ import annotations
-
 import difflib
 import math
 import operator

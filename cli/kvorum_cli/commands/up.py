@@ -8,8 +8,6 @@ A crashed node is shown with its last log line. ``up --detach`` in a second shel
 ``up`` exits when no node is left.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

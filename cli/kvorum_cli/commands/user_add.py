@@ -5,8 +5,6 @@ creates the role, the user and the certificate, in that order. It accepts what a
 with the same options has left, so that a repetition completes the work.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

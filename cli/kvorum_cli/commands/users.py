@@ -4,8 +4,6 @@ Most validation errors come from the cluster. New passwords are prompted for or 
 and only their hashes are sent.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Any

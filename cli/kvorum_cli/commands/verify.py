@@ -4,8 +4,6 @@ The cluster runs this check periodically; the command runs it now. A replica tha
 quorum is repaired automatically, so a later ``verify`` should pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 

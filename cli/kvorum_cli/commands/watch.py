@@ -7,8 +7,6 @@ The SDK provides the delivery guarantee: each change arrives once, and in order 
 partition, even across node failures.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

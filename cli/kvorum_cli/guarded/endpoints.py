@@ -8,8 +8,6 @@ configured machines have been replaced. The SDK client already has those address
 list needs no request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress

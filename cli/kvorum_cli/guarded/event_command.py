@@ -6,8 +6,6 @@ after a grace period. `watchdog.MARKER_VARIABLE` identifies them even after thei
 shell has exited.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -10,8 +10,6 @@ caller, ``kvorum lock NAME -- COMMAND`` behaves like COMMAND: same terminal, fil
 signals and exit code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

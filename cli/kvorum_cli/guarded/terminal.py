@@ -7,8 +7,6 @@ other processes may need the terminal, so the command gets it only on demand, af
 SIGTTOU.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -2,8 +2,6 @@
 these from ``kvorum`` would load the whole library.
 """
 
-from __future__ import annotations
-
 import kvorum
 from kvorum._errors import Conflict, InvalidRequest, KvorumError
 from kvorum._io.connector import TLS

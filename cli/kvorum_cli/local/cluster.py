@@ -10,8 +10,6 @@ Running nodes are found by their command lines, which contain the data directory
 informational: they may be missing or stale.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -3,8 +3,6 @@
 They are stored in the cluster's directory, and issued automatically before the nodes start.
 """
 
-from __future__ import annotations
-
 import getpass
 import re
 from collections.abc import Iterable

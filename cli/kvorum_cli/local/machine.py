@@ -1,7 +1,5 @@
 """Check whether this machine's disk, file limits and clock are suitable for a node."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

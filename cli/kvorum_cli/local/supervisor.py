@@ -8,8 +8,6 @@ The nodes started here are stopped on return, even after an exception. Only :fun
 can leave them running, and it never stops nodes that were already running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

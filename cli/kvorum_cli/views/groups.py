@@ -7,8 +7,6 @@ With one partition, the table shows log details. With several, it shows each gro
 replicas and maximum lag. A second table shows the membership changes in progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

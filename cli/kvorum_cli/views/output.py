@@ -5,8 +5,6 @@ same escapes in quoted strings. For a single value, see `write_value`. Character
 of standard output lacks are escaped too; see `escape_unencodable_output`.
 """
 
-from __future__ import annotations
-
 import base64
 import codecs
 import io

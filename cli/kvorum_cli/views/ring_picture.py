@@ -7,8 +7,6 @@ Colours are assigned in the order of the nodes' names. The picture has its own b
 follows the viewer's light or dark colour scheme, so it is legible on any page.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from html import escape

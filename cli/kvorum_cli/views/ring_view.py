@@ -4,8 +4,6 @@ The list of partitions comes from the node with the most recent catalog. The lea
 from the status that the nodes report for each group. Nodes are sorted by name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

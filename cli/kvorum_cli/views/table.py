@@ -8,8 +8,6 @@ On a terminal, tables fit its width. Redirected output has no width limit, so th
 complete and on one line for ``grep`` and ``awk``.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Iterable, Sequence

@@ -9,8 +9,6 @@ later rejection does not prove otherwise. The client learns the outcome only fro
 same session id and sequence number. Without such a result, the caller gets `UnknownOutcome`.
 """
 
-from __future__ import annotations
-
 import math
 from copy import copy
 from typing import TYPE_CHECKING, Any, Protocol, Self

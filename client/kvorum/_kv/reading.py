@@ -4,8 +4,6 @@ Reads are linearizable unless the caller allows staleness. Any sufficiently fres
 a stale read, which takes load off the leaders.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from typing import Literal
 

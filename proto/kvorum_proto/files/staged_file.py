@@ -4,8 +4,6 @@ On Linux, the file has no name while it is written, so a killed process leaves n
 and on NFS, it has a hidden name and is locked; a later writer deletes it if it was abandoned.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys
