@@ -275,7 +275,7 @@ def _parser() -> argparse.ArgumentParser:
         help="the rows whose names have all words of one pattern, such as put-256,lock",
     )
     add("--etcd", default="etcd", metavar="PROGRAM", help="the etcd server to compare with")
-    add("--python", default="", metavar="PROGRAM", help="an interpreter with kvorum[server]")
+    add("--python", default="", metavar="PROGRAM", help="an interpreter that has the server")
     add(
         "--against",
         type=_systems,

@@ -5,7 +5,7 @@ API server caches, and list ConfigMaps, which it does not. Their server CPU time
 store, without the API server.
 
 ``python`` runs the Go client's rows against nodes on this interpreter and on --python, which needs
-its own compiled ``kvorum[server]``.
+its own compiled server.
 """
 
 import asyncio

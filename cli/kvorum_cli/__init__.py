@@ -7,7 +7,7 @@ nodes as subprocesses and never imports the server. Start reading at ``exits`` (
 
 A user error or an unreachable cluster produces one line on standard error and a documented exit
 code, never a traceback. Each subcommand's module is imported on first use. ``certificates`` and
-``local.credentials`` need the server extra, so they are imported inside functions.
+``local.credentials`` need the extra ``cert``, so they are imported inside functions.
 """
 
 import sys

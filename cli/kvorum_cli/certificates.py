@@ -5,7 +5,7 @@
 works: ``ca.pem`` may contain several certificates, and the one that matches ``ca.key`` signs. The
 intermediate certificates are appended to each issued certificate file.
 
-Import this module lazily: it requires ``cryptography``, which only the server extra installs.
+Import this module lazily: it requires ``cryptography``, which the extra ``cert`` installs.
 """
 
 import os

@@ -84,7 +84,7 @@ class AsyncClient(
             A follower first catches up with the leader's commit index, so its results are as
             current as the leader's.
         transport: `"frames"` (kvorum's own protocol over TCP) or `"grpc"`. gRPC is slower and is
-            meant for networks that allow only HTTP/2. It requires `pip install 'kvorum[grpc]'`.
+            meant for networks that allow only HTTP/2. It requires the extra `grpc`.
         tls: A `TLS` object, the path of the cluster's CA certificate, or True for the system's CAs.
             None reads `KVORUM_TLS_CA`, `KVORUM_TLS_CERTIFICATE` and `KVORUM_TLS_KEY` if they are
             set. False, or `KVORUM_TLS=off`, selects plaintext. Without any of these settings, a

@@ -32,6 +32,7 @@ from kvorum._operations import as_seconds
 from kvorum._options import Balancing, Transport
 from kvorum._types import Bytes, Duration
 from kvorum_proto.net.endpoints import Endpoint
+from kvorum_proto.runtime.extras import install_command
 from kvorum_proto.text.stray_characters import check_stray_characters
 
 NAMESPACE_VARIABLE = "KVORUM_NAMESPACE"
@@ -211,4 +212,4 @@ def _check_options(timeout: float, balancing: str, transport: str) -> None:
     if transport == "grpc" and has_green_threads():
         raise InvalidRequest(GRPC_NEEDS_THREADS)
     if transport == "grpc" and find_spec("grpc") is None:
-        raise InvalidRequest("transport 'grpc' needs grpcio: pip install 'kvorum[grpc]'")
+        raise InvalidRequest(f"transport 'grpc' needs grpcio: {install_command('grpc')}")

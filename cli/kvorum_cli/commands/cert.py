@@ -35,6 +35,7 @@ from kvorum_cli.views.output import (
     write_stderr,
 )
 from kvorum_proto.net.certificate_names import parse_serial
+from kvorum_proto.runtime.extras import install_command
 from kvorum_proto.text.quoting import as_typed
 
 if TYPE_CHECKING:
@@ -366,6 +367,4 @@ def _json_certificate(certificate: Certificate) -> dict[str, object]:
 
 def require_cryptography() -> None:
     if importlib.util.find_spec("cryptography") is None:
-        raise Stop(
-            Exit.REFUSED, "this command needs the server extra: pip install 'kvorum[server]'"
-        )
+        raise Stop(Exit.REFUSED, f"this command needs the extra 'cert': {install_command('cert')}")

@@ -8,6 +8,7 @@ from pathlib import PurePath
 
 from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.exits import Exit, Stop
+from kvorum_proto.runtime.extras import install_command
 
 READERS = ("sh", "dotenv")
 
@@ -63,7 +64,7 @@ def _values(text: str) -> dict[str, str | None]:
         from dotenv import dotenv_values
     except ImportError:
         raise Stop(
-            Exit.USAGE, "a .env file requires python-dotenv: pip install 'kvorum[dotenv]'"
+            Exit.USAGE, f"a .env file requires python-dotenv: {install_command('dotenv')}"
         ) from None
 
     def reject(record: logging.LogRecord) -> bool:

@@ -16,6 +16,7 @@ from kvorum_cli.mirror.session import Mirror, Session
 from kvorum_cli.mirror.side import Side
 from kvorum_cli.mirror.store import Interrupted, Store
 from kvorum_cli.signals import handling_signals
+from kvorum_proto.runtime.extras import install_command
 
 RESTART_SECONDS = 1.0
 LAST_RENEWAL_SECONDS_MAX = 10.0
@@ -47,7 +48,7 @@ def _store_of(side: Side, scope: Scope) -> Store:
     if not side.scheme:
         return KvorumStore(side)
     if not importlib.util.find_spec("grpc"):
-        raise Stop(Exit.USAGE, "etcd's API requires gRPC: pip install 'kvorum[grpc]'")
+        raise Stop(Exit.USAGE, f"etcd's API requires gRPC: {install_command('grpc')}")
     from kvorum_cli.mirror.etcd_store import EtcdStore  # optional dependency
 
     return EtcdStore(side, scope.prefix)

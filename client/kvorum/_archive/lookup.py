@@ -15,6 +15,7 @@ from kvorum._archive.objects import IDLE_US, Archive, ArchiveSegment
 from kvorum._archive.store import Damaged, DirectoryStore, Store
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.files.user_files import expand_home
+from kvorum_proto.runtime.extras import install_command
 from kvorum_proto.text.times import from_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
@@ -76,7 +77,7 @@ def _store_at(location: str, *, create: bool) -> Store:
             "and credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         )
     if not importlib.util.find_spec("obstore"):
-        raise InvalidArchive("an archive in S3 requires obstore: pip install 'kvorum[s3]'")
+        raise InvalidArchive(f"an archive in S3 requires obstore: {install_command('s3')}")
     from kvorum._archive.s3_store import S3Store  # optional dependency
 
     return S3Store(location.rstrip("/"))

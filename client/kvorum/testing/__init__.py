@@ -1,4 +1,4 @@
-"""Run real kvorum nodes in the tests of an application. Requires `pip install 'kvorum[server]'`.
+"""Run real kvorum nodes in the tests of an application. Requires the extra `server`.
 
 These names work with any test runner. For pytest, the bundled plugin provides the same features as
 a setting and fixtures.

@@ -6,6 +6,8 @@ The CLI checks before it starts a node, and ``kvorum-server`` before it imports 
 import importlib.util
 import sys
 
+from kvorum_proto.runtime.extras import install_command
+
 MODULES = (
     "kvorum_server",
     "aiohttp",
@@ -25,6 +27,4 @@ MODULES = (
 def installation_problem() -> str | None:
     if all(map(importlib.util.find_spec, MODULES)):
         return None
-    if sys.version_info >= (3, 15):  # rocksdict has no build for it
-        return "the server is not installed: pip install 'kvorum[server]' with Python 3.14"
-    return "the server is not installed: pip install 'kvorum[server]'"
+    return f"the server is not installed in this environment: {install_command('server')}"

@@ -94,7 +94,7 @@ def test_invalid_arguments_are_rejected(arguments: dict[str, object], message: s
 
 def test_missing_server_extra_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "rocksdict", None)
-    with pytest.raises(ClusterError, match=r"pip install 'kvorum\[server\]'"):
+    with pytest.raises(ClusterError, match=r" install .*\[server\]'"):
         Cluster()
 
 

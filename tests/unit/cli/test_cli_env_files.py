@@ -76,7 +76,7 @@ def test_undefined_reference_is_rejected(line):
 
 def test_missing_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "dotenv", None)
-    with pytest.raises(Stop, match=r"kvorum\[dotenv\]"):
+    with pytest.raises(Stop, match=r" install .*\[dotenv\]"):
         read(b"A=1")
 
 

@@ -18,6 +18,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from kvorum_proto.runtime.extras import install_command
 from kvorum_proto.runtime.server_extra import MODULES
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -155,7 +156,8 @@ def test_server_reports_missing_extra(arguments: list[str], tmp_path: Path) -> N
     )
     assert done.returncode == 1
     assert done.stderr == (
-        "kvorum-server: the server is not installed: pip install 'kvorum[server]'\n"
+        "kvorum-server: the server is not installed in this environment: "
+        f"{install_command('server')}\n"
     )
 
 
