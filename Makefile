@@ -108,7 +108,7 @@ $(COMPILER): $(SERVER)
 # A build without compiled modules is not marked as done, so that the next run tries again.
 $(BUILT): $(BUILD_INPUTS) | $(COMPILER)
 	@rm -rf $(COMPILED).new
-	@$(BIN)/python -m hatchling build -t wheel -d $(COMPILED).new
+	@KVORUM_COMPILE=$(or $(filter required,$(KVORUM_COMPILE)),1) $(BIN)/python -m hatchling build -t wheel -d $(COMPILED).new
 	@$(BIN)/python -m zipfile -e $(COMPILED).new/*.whl $(COMPILED).new
 	@cd $(COMPILED).new && rm -rf *.whl *.dist-info kvorum kvorum_cli kvorum_pytest
 	@rm -rf $(COMPILED) && mv $(COMPILED).new $(COMPILED)
@@ -142,12 +142,12 @@ $(NEWEST_READY): pyproject.toml requirements/dev.txt
 	@KVORUM_COMPILE=0 $(NEWEST_VENV)/bin/python $(PIP_INSTALL) --no-compile -r $(NEWEST_VENV)/requirements.txt --editable .
 	@touch $@
 
-# Benchmarks run an installed wheel, with the core compiled if there is a C compiler.
+# Benchmarks run an installed wheel with a compiled core, unless KVORUM_COMPILE is 0.
 $(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
 	@$(call create_venv,$(BENCH_VENV))
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) -r requirements/dev.txt -r requirements/bench.txt
 	@echo "Installing kvorum into $(BENCH_VENV); compiling takes a few minutes ..."
-	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) --force-reinstall --no-deps .
+	@KVORUM_COMPILE=$(or $(KVORUM_COMPILE),required) $(BENCH_VENV)/bin/python $(PIP_INSTALL) --force-reinstall --no-deps .
 	@touch $@
 
 $(WHEELS_READY): requirements/wheels.txt

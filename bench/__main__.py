@@ -250,7 +250,7 @@ def _baseline(text: str) -> Path:
         if not (directory / package).is_dir():
             raise argparse.ArgumentTypeError(
                 f"{text} does not contain the package {package}; install the other revision with "
-                f"pip install --target {text} 'CHECKOUT[server]'"
+                f"KVORUM_COMPILE=required pip install --target {text} 'CHECKOUT[server]'"
             )
     return directory
 

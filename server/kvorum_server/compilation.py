@@ -1,6 +1,6 @@
 """Detect whether the server's performance-critical modules run as C extensions or as plain Python.
 
-``tools/build/hatch_build.py`` compiles those modules during installation, only for speed.
+``tools/build/hatch_build.py`` compiles those modules on request, only for speed.
 """
 
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -26,6 +26,6 @@ def compilation_warning(compiled: bool | None = None) -> str | None:
         return None
     return (
         "the core of this node is interpreted, so requests use more CPU time and throughput is "
-        "lower; install a C compiler and Python's headers, then reinstall kvorum (not editable) "
-        "with KVORUM_COMPILE=required and pip's --no-cache-dir"
+        "lower; for production, install the wheel that 'make wheels' builds: see 'Compilation' in "
+        "docs/guide/install.md"
     )

@@ -1,8 +1,8 @@
 """A Hatch build hook that compiles the server's core modules into the wheel.
 
-``build_core.py`` compiles them with mypyc. The sources stay in the wheel, so if compilation fails,
-the same modules run interpreted. ``KVORUM_COMPILE=0`` skips compilation, and
-``KVORUM_COMPILE=required`` makes a failure fatal. Editable installations are not compiled.
+``build_core.py`` compiles them with mypyc, if ``KVORUM_COMPILE`` is ``1`` or ``required``. The
+sources stay in the wheel, so with ``1`` the same modules run interpreted if compilation fails. With
+``required``, a failure is fatal. Editable installations are not compiled.
 """
 
 import os
@@ -97,7 +97,7 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
 
 
 def _compile_mode() -> str:
-    return os.environ.get("KVORUM_COMPILE") or "1"
+    return os.environ.get("KVORUM_COMPILE") or "0"
 
 
 def _is_wanted() -> bool:

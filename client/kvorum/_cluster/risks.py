@@ -97,11 +97,13 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
             f"{node.name} may have only {node.open_files_max:,} files and connections open",
             f"raise LimitNOFILE or 'ulimit -n' to {FILES_MIN:,} or more",
         )
-    if not node.compiled:
+    # A node on loopback is for development, where the interpreted default is fast enough.
+    if node.listens_beyond_loopback and not node.compiled:
         yield Problem(
             "note",
             f"the core of {node.name} is interpreted and uses more CPU time",
-            "install kvorum there with a C compiler and Python's headers, or from a wheel",
+            "install the wheel that 'make wheels' builds, and restart the node: see 'Compilation' "
+            "in docs/guide/install.md",
         )
     if node.clock_steps:
         yield Problem(

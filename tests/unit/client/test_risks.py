@@ -3,6 +3,8 @@
 import inspect
 from dataclasses import replace
 
+import pytest
+
 from kvorum import (
     Activity,
     ArchiveStatus,
@@ -37,21 +39,28 @@ def test_healthy_nodes_have_no_risks() -> None:
     assert messages_of(healthy(1), healthy(2)) == []
 
 
-def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
+def test_slow_disk_file_limit_and_clock_steps_are_reported() -> None:
     activity = (Activity(1.0, 5.0, 1, 0, 1.0, 1.0, slow_sync_ms=80.0),)
     found = messages_of(
-        healthy(1, activity=activity, open_files_max=1024, compiled=False, clock_steps=2)
+        healthy(1, activity=activity, open_files_max=1024, clock_steps=2)
     )
     assert found == [
         "warning: the disk of n1 took 80 ms to make writes durable; after 500 ms of silence a "
         "leader is replaced",
         "warning: n1 may have only 1,024 files and connections open",
-        "note: the core of n1 is interpreted and uses more CPU time",
         "note: the clock of n1 was set 2 times while it ran",
     ]
     assert messages_of(healthy(1, open_files=900, open_files_max=1000))[0].startswith(
         "critical: n1 has 900"
     )
+
+
+@pytest.mark.parametrize("compiled", [False, True])
+@pytest.mark.parametrize("is_exposed", [False, True])
+def test_interpreted_core_is_noted_only_beyond_loopback(compiled: bool, is_exposed: bool) -> None:
+    found = messages_of(healthy(1, compiled=compiled, listens_beyond_loopback=is_exposed))
+    note = "note: the core of n1 is interpreted and uses more CPU time"
+    assert (note in found) == (is_exposed and not compiled)
 
 
 def test_election_timeout_beyond_the_default_lock_ttl_is_noted() -> None:

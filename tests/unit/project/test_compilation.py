@@ -55,7 +55,7 @@ def is_pure(directory: Path) -> bool:
 def test_missing_compiler_or_headers_builds_pure_wheel_with_reason(
     script: str, reason: str, tmp_path: Path
 ) -> None:
-    done = build(tmp_path, CC=program(tmp_path / "compiler", script))
+    done = build(tmp_path, CC=program(tmp_path / "compiler", script), KVORUM_COMPILE="1")
     assert done.returncode == 0, done.stderr
     assert is_pure(tmp_path)
     (line,) = (line for line in done.stderr.splitlines() if "not compiled" in line)
@@ -63,7 +63,7 @@ def test_missing_compiler_or_headers_builds_pure_wheel_with_reason(
 
 
 def test_missing_compiler_is_named_in_warning(tmp_path: Path) -> None:
-    done = build(tmp_path, CC="no-such-compiler")
+    done = build(tmp_path, CC="no-such-compiler", KVORUM_COMPILE="1")
     assert is_pure(tmp_path)
     assert "no C compiler" in done.stderr
     assert "no-such-compiler" in done.stderr
@@ -105,7 +105,7 @@ def test_mypyc_failure_builds_pure_wheel(tmp_path: Path) -> None:
     broken.mkdir(parents=True)
     (broken / "__init__.py").write_text("")
     (broken / "build.py").write_text("def mypycify(*_, **__): raise SystemExit('out of order')")
-    done = build(tmp_path, CC="true", PYTHONPATH=str(broken.parent))
+    done = build(tmp_path, CC="true", KVORUM_COMPILE="1", PYTHONPATH=str(broken.parent))
     assert is_pure(tmp_path)
     assert " modules to C\n" in done.stderr, "the progress is shown"
     assert "mypyc failed with: out of order" in done.stderr
@@ -118,8 +118,11 @@ def test_required_compilation_fails_build_without_compiler(tmp_path: Path) -> No
     assert not list(tmp_path.glob("*.whl"))
 
 
-def test_compilation_can_be_disabled(tmp_path: Path) -> None:
-    done = build(tmp_path, KVORUM_COMPILE="0")
+@pytest.mark.parametrize("variables", [{}, {"KVORUM_COMPILE": "0"}])
+def test_compiler_runs_only_on_request(variables: dict[str, str], tmp_path: Path) -> None:
+    compiler = program(tmp_path / "compiler", 'touch "$0.called"; exit 1')
+    done = build(tmp_path, CC=compiler, **variables)
+    assert not Path(f"{compiler}.called").exists()
     assert is_pure(tmp_path)
     assert "Compiling" not in done.stderr
     assert "not compiled" not in done.stderr
@@ -133,5 +136,5 @@ def test_invalid_compile_setting_is_rejected(tmp_path: Path) -> None:
 
 def test_only_an_interpreted_node_warns() -> None:
     assert compilation_warning(compiled=True) is None
-    assert "KVORUM_COMPILE=required" in (compilation_warning(compiled=False) or "")
+    assert "make wheels" in (compilation_warning(compiled=False) or "")
     assert bool(compilation_warning()) != is_compiled()

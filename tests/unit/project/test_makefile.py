@@ -79,6 +79,20 @@ def test_requested_build_installs_the_compiler_first(project: Path, arguments: s
     assert commands.index("hatchling mypy") < commands.index("hatchling build")
 
 
+@pytest.mark.parametrize(
+    ("arguments", "step"),
+    [
+        ("build", r"=1 \S+ -m hatchling build"),
+        ("up KVORUM_COMPILE=required", r"=required \S+ -m hatchling build"),
+        ("bench", r"=required .* --no-deps \.$"),
+        ("bench KVORUM_COMPILE=0", r"=0 .* --no-deps \.$"),
+    ],
+)
+def test_targets_set_the_compilation_mode(project: Path, arguments: str, step: str) -> None:
+    touch(project, "requirements/bench.txt", at=1000)
+    assert re.search(f"^KVORUM_COMPILE{step}", dry_run(project, *arguments.split()), re.MULTILINE)
+
+
 def test_quick_paths_exist(project: Path) -> None:
     quick = re.findall(r'testpaths="(.*?)"', dry_run(project, "test"))[0].split()
     # pytest silently ignores a missing entry of testpaths.
