@@ -52,12 +52,13 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
     coordination/test_counters.py coordination/locks/test_elections.py coordination/locks/test_exclusion.py \
     coordination/queues/test_delivery.py recovery/test_backup.py recovery/test_repair.py \
     security/test_tls.py)
-# The tests of the client library and the CLI for Python 3.15. Several depend on the internals of asyncio.
-# Tests that run a node in their own process are excluded.
+# The tests of the client library, the CLI and the pytest plugin for Python 3.15. Several depend on the
+# internals of asyncio or multiprocessing. Tests that run a node in their own process are excluded.
 NEWEST_TESTS  := tests/unit/client tests/unit/proto --ignore=tests/unit/client/test_observability.py \
   $(addprefix tests/integration/,cli/test_cli.py client/test_client.py coordination/test_counters.py \
     coordination/test_transaction_blocks.py coordination/test_transaction_threads.py \
-    coordination/queues/test_delivery.py) \
+    coordination/queues/test_delivery.py client/test_child_processes.py) \
+  tests/integration/manual/test_tutorial.py::test_tutorial_tests_pass_without_a_cluster \
   $(addprefix tests/integration/coordination/locks/test_,admission.py blocks.py contexts.py decorators.py \
     elections.py exclusion.py generators.py rejected_uses.py tokens.py)
 
@@ -242,10 +243,10 @@ oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies t
 	  tests/integration/client/test_client.py tests/integration/cluster/test_compilation.py -k 'not up_'
 
 .PHONY: newest
-newest: $(INSTALLED) $(NEWEST_READY) ## Test the client library and the CLI on NEWEST_PYTHON=python3.15, with nodes from .venv
+newest: $(INSTALLED) $(NEWEST_READY) ## Test the client library, the CLI and the plugin on NEWEST_PYTHON=python3.15, with nodes from .venv
 	@$(BIN)/mypy --python-version 3.15 --enable-error-code deprecated
-	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" $(NEWEST_VENV)/bin/pytest --numprocesses auto --dist loadfile \
-	  $(NEWEST_TESTS) $(ARGS)
+	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" PATH="$(CURDIR)/$(BIN):$$PATH" $(NEWEST_VENV)/bin/pytest \
+	  --numprocesses auto --dist loadfile $(NEWEST_TESTS) $(ARGS)
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing

@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_proto.runtime.server_extra import installation_problem
-
 INSTALLED_BY_CI = Path(__file__).resolve().parents[2] / "build" / "programs" / "bin"
 """The directory into which ``.ci/run`` installs programs from conda-forge."""
 
@@ -29,11 +27,6 @@ INSTALL_COMMANDS = {
     "vault": f"{CONDA} vault",
     "weed": f"{CONDA} seaweedfs",
 }
-
-needs_server = pytest.mark.skipif(
-    installation_problem() is not None, reason="this interpreter cannot run a node"
-)
-"""Marks a test in which the product starts nodes, so that NODE_PYTHON does not apply."""
 
 
 def find(program: str) -> str:

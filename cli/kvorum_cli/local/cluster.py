@@ -12,6 +12,7 @@ informational: they may be missing or stale.
 
 import asyncio
 import dataclasses
+import importlib.util
 import json
 import os
 import re
@@ -33,7 +34,8 @@ from kvorum_proto.files.git_ignore import make_ignored, remove_if_unused
 from kvorum_proto.files.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.files.staged_file import write_durably
 from kvorum_proto.files.user_files import private_opener
-from kvorum_proto.runtime.server_extra import installation_problem
+from kvorum_proto.runtime.extras import install_command
+from kvorum_proto.runtime.server_extra import ServerNotFound, server_command, server_environment
 from kvorum_proto.text.quoting import as_typed
 
 MANIFEST = "cluster.json"
@@ -268,6 +270,8 @@ class LocalCluster:
         """The TLS settings for clients, or False for plaintext."""
         if not self.manifest.tls:
             return False
+        if importlib.util.find_spec("cryptography") is None:
+            raise Stop(Exit.REFUSED, f"TLS needs the extra 'cert': {install_command('cert')}")
         from kvorum_cli.local.credentials import files_of_user
 
         files = files_of_user(self.directory)
@@ -459,7 +463,7 @@ class LocalCluster:
         with suppress(FileNotFoundError):
             if log.stat().st_size > LOG_BYTES_MAX:
                 log.replace(log.with_suffix(".log.old"))
-        environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+        environment = server_environment() | {"PYTHONUNBUFFERED": "1"}
         for name in ("KVORUM_ADVERTISE", *TLS_VARIABLES.values()):  # not meant for the nodes
             environment.pop(name, None)
         with open(log, "ab", opener=private_opener) as output:
@@ -475,9 +479,7 @@ class LocalCluster:
         _replace(self._pid_file(node.name), str(child.pid))
 
     def command_of(self, node: ManifestNode) -> list[str]:
-        # Python's -P option keeps the working directory off sys.path.
-        start = [sys.executable, "-P", "-m", "kvorum_server", "--name", node.name]
-        start += self._identifying_arguments(node)
+        start = [*require_server(), "--name", node.name, *self._identifying_arguments(node)]
         if self.manifest.dns:
             start += ["--dns-listen", node.dns_address]
         if self.manifest.dashboard_editing:
@@ -507,9 +509,10 @@ class LocalCluster:
     def _is_process_of(self, node: ManifestNode, pid: int, line: str) -> bool:
         """Return whether the process `pid`, with the command line `line`, runs `node`."""
         # Accept any interpreter path without spaces, and this interpreter's path even with spaces.
-        start = f"{re.escape(sys.executable)}|\\S+"
+        module = f"(?:{re.escape(sys.executable)}|\\S+) -P -m kvorum_server"
+        script = "/.*/kvorum-server"  # preceded by the interpreter in its first line
         found = re.match(
-            f"({start}) -P -m kvorum_server --name {re.escape(node.name)} "
+            f"({module}|{script}) --name {re.escape(node.name)} "
             f"--data (.*)/{re.escape(node.name)} --listen {re.escape(node.address)}( |$)",
             line,
             re.DOTALL,
@@ -628,10 +631,13 @@ def command_lines() -> dict[int, str]:
     return {int(row[0]): row[1] for row in rows if len(row) == 2}
 
 
-def require_server() -> None:
+def require_server() -> list[str]:
+    """Return the command that runs the server, in `server_environment`. Raise Stop without one."""
     require_unix("running nodes")
-    if problem := installation_problem():
-        raise Stop(Exit.REFUSED, problem)
+    try:
+        return server_command()
+    except ServerNotFound as error:
+        raise Stop(Exit.REFUSED, str(error)) from None
 
 
 def require_port(address: str) -> None:

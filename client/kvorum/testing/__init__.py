@@ -1,4 +1,6 @@
-"""Run real kvorum nodes in the tests of an application. Requires the extra `server`.
+"""Run real kvorum nodes in the tests of an application.
+
+The nodes need the extra `server`, or a `kvorum-server` on `PATH`.
 
 These names work with any test runner. For pytest, the bundled plugin provides the same features as
 a setting and fixtures.

@@ -16,7 +16,7 @@ from kvorum.testing._node import POLL_SECONDS, WAIT_SECONDS, ClusterError, Node
 from kvorum.testing._ports import HOST, reserve_ports
 from kvorum.testing._watchdog import watchdog
 from kvorum_proto.runtime.clock import boot_time
-from kvorum_proto.runtime.server_extra import installation_problem
+from kvorum_proto.runtime.server_extra import ServerNotFound, server_command
 
 
 class Cluster:
@@ -26,6 +26,9 @@ class Cluster:
     as a context manager or call `close`. If the test process ends first, even by SIGKILL, the nodes
     are killed and their data is deleted. The nodes ignore all `KVORUM_*` environment variables.
 
+    Without the extra `server`, the nodes run a `kvorum-server` from `PATH`. That server must
+    support this library's feature level.
+
     Args:
         nodes: The number of nodes.
         partitions: The number of partitions. A single partition has a replica on every node, up to
@@ -34,7 +37,7 @@ class Cluster:
             `["--consensus", "paxos"]`.
 
     Raises:
-        ClusterError: The system is Windows, the `server` extra is not installed, or a node does not
+        ClusterError: The system is Windows, no usable server is installed, or a node does not
             start. In the last case, the message includes the end of the node's log.
         ValueError: `nodes` or `partitions` is less than 1.
 
@@ -51,7 +54,7 @@ class Cluster:
 
     def __init__(self, nodes: int = 3, *, partitions: int = 1, options: Sequence[str] = ()) -> None:
         _check_arguments(nodes, partitions, options)
-        _check_installation()
+        server = _find_server()
         with ExitStack() as stack:
             temporary = tempfile.TemporaryDirectory(prefix="kvorum-test-")
             directory = Path(stack.enter_context(temporary))
@@ -61,7 +64,7 @@ class Cluster:
             members = ",".join(f"{name}={address}" for name, address in addresses.items())
             arguments = ["--initial-cluster", members, "--partitions", str(partitions), *options]
             self.nodes = tuple(
-                Node(name, address, directory, arguments, process_group)
+                Node(name, address, directory, [*server, *arguments], process_group)
                 for name, address in addresses.items()
             )
             for node in self.nodes:
@@ -174,8 +177,10 @@ def _check_arguments(nodes: int, partitions: int, options: Sequence[str]) -> Non
         )
 
 
-def _check_installation() -> None:
+def _find_server() -> list[str]:
     if sys.platform == "win32":
         raise ClusterError("cannot start a test cluster on Windows; use Linux, macOS or WSL")
-    if problem := installation_problem():
-        raise ClusterError(f"cannot start a test cluster because {problem}")
+    try:
+        return server_command()
+    except ServerNotFound as error:
+        raise ClusterError(f"cannot start a test cluster because {error}") from None

@@ -1,9 +1,7 @@
 """One server process of a test cluster."""
 
-import os
 import signal
 import subprocess
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +10,7 @@ from kvorum._errors import KvorumError
 from kvorum._types.status import NodeStatus
 from kvorum.testing._clients import probe_client
 from kvorum_proto.runtime.clock import boot_time
+from kvorum_proto.runtime.server_extra import server_environment
 
 WAIT_SECONDS = 60.0
 """The timeout for starts, stops and elections. It is long because test machines are often busy."""
@@ -39,15 +38,14 @@ class Node:
     """The node's `host:port`."""
 
     def __init__(
-        self, name: str, address: str, directory: Path, options: Sequence[str], process_group: int
+        self, name: str, address: str, directory: Path, command: Sequence[str], process_group: int
     ) -> None:
         self.name = name
         self.address = address
         TEST_ADDRESSES.add(address)
         self._log_path = directory / f"{name}.log"
-        # -P keeps the application's modules in the working directory from shadowing the server's.
-        self._command = [sys.executable, "-P", "-m", "kvorum_server", *options]
-        self._command += ["--name", name, "--listen", address, "--data", str(directory / name)]
+        data = str(directory / name)
+        self._command = [*command, "--name", name, "--listen", address, "--data", data]
         self._process_group = process_group
         self._process: subprocess.Popen[bytes] | None = None
         self._paused = False
@@ -159,7 +157,7 @@ class Node:
         # The server reads its options from KVORUM_* and does not start with assertions disabled.
         environment = {
             name: value
-            for name, value in os.environ.items()
+            for name, value in server_environment().items()
             if not name.startswith("KVORUM_") and name != "PYTHONOPTIMIZE"
         }
         with self._log_path.open("ab") as log:

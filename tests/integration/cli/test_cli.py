@@ -22,7 +22,6 @@ from kvorum_cli.main import run
 from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.support.cli import PROGRAM, WAIT_TIMEOUT_SECONDS, up
 from tests.kit.cluster import Cluster, free_ports
-from tests.kit.programs import needs_server
 from tests.kit.shell import Shell
 
 
@@ -211,7 +210,6 @@ def test_bench(kvorum: Shell, operation: str) -> None:
 # --- up and down ---
 
 
-@needs_server
 def test_up_is_rejected_while_running_and_keeps_data_after_down(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -250,7 +248,6 @@ def test_up_is_rejected_while_running_and_keeps_data_after_down(
         assert run(["down", *data]) == 0
 
 
-@needs_server
 def test_concurrent_starts_launch_the_cluster_once(tmp_path: Path) -> None:
     data, port = tmp_path / "data", str(free_ports(1)[0])
     command = [*PROGRAM, "up", "--detach", "--data", str(data), "--nodes", "1", "--base-port", port]
@@ -261,7 +258,6 @@ def test_concurrent_starts_launch_the_cluster_once(tmp_path: Path) -> None:
     assert sorted(codes) == [0, 5], "the second command finds the cluster running"
 
 
-@needs_server
 def test_node_start_failure_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
     failed = up(tmp_path / "data", "--nodes", "1", "--base-port", str(free_ports(1)[0]))
@@ -270,7 +266,6 @@ def test_node_start_failure_is_reported(tmp_path: Path, monkeypatch: pytest.Monk
     assert "KVORUM_LOG_LEVEL is 'loud'" in failed.stderr
 
 
-@needs_server
 def test_failed_node_restart_leaves_other_nodes_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -293,7 +288,6 @@ def test_failed_node_restart_leaves_other_nodes_running(
         assert run(["down", "--data", str(data)]) == 0
 
 
-@needs_server
 def test_node_with_lost_data_does_not_block_other_nodes(tmp_path: Path) -> None:
     data = tmp_path / "data"
     first = up(data, "--base-port", str(free_ports(3)[0]), "--output", "json")
@@ -311,7 +305,6 @@ def test_node_with_lost_data_does_not_block_other_nodes(tmp_path: Path) -> None:
         assert run(["down", "--data", str(data)]) == 0
 
 
-@needs_server
 def test_up_in_foreground_reports_a_crash_and_stops_cleanly(tmp_path: Path) -> None:
     data = tmp_path / "data"
     command = [*PROGRAM, "up", "--data", str(data), "--base-port", str(free_ports(3)[0])]

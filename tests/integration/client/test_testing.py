@@ -94,6 +94,7 @@ def test_invalid_arguments_are_rejected(arguments: dict[str, object], message: s
 
 def test_missing_server_extra_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "rocksdict", None)
+    monkeypatch.setenv("PATH", os.devnull)
     with pytest.raises(ClusterError, match=r" install .*\[server\]'"):
         Cluster()
 

@@ -27,7 +27,6 @@ from kvorum_cli.local.cluster import (
     load_manifest,
     lock_directory,
     require_port,
-    require_server,
 )
 from kvorum_cli.views.table import NodeView
 from kvorum_proto.files.lost_nodes import write_lost_nodes
@@ -364,10 +363,6 @@ def test_port_in_use_error_states_remedy() -> None:
     assert code == Exit.REFUSED
     assert line.startswith(f"cannot listen on {address}: address already in use; stop the process")
     require_port(address)
-
-
-def test_require_server_passes_when_installed() -> None:
-    assert require_server() is None  # type: ignore[func-returns-value]
 
 
 def test_unwritable_directory_is_reported(tmp_path: Path) -> None:

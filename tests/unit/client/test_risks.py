@@ -41,9 +41,7 @@ def test_healthy_nodes_have_no_risks() -> None:
 
 def test_slow_disk_file_limit_and_clock_steps_are_reported() -> None:
     activity = (Activity(1.0, 5.0, 1, 0, 1.0, 1.0, slow_sync_ms=80.0),)
-    found = messages_of(
-        healthy(1, activity=activity, open_files_max=1024, clock_steps=2)
-    )
+    found = messages_of(healthy(1, activity=activity, open_files_max=1024, clock_steps=2))
     assert found == [
         "warning: the disk of n1 took 80 ms to make writes durable; after 500 ms of silence a "
         "leader is replaced",
