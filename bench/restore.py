@@ -39,7 +39,8 @@ async def _restore(directory: Path, keys: int) -> dict[str, float]:
     file, config = directory / "backup.kvb", directory / "n1.toml"
     _generate(file, keys)
     cluster = Cluster(directory)
-    config.write_text(f'data = "{cluster.nodes[0].data}"\ninitial_cluster = "{cluster.initial}"')
+    data = cluster.nodes[0].data
+    config.write_text(f'name = "n1"\ndata = "{data}"\ninitial_cluster = "{cluster.initial}"')
     started = time.monotonic()
     command = [sys.executable, "-m", "kvorum", "backup", "restore", file, "--config", config]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:

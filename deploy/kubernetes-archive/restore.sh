@@ -32,7 +32,7 @@ while [ $# -gt 0 ]; do
     --dry-run)
       echo "restore.sh: for a dry run, use: kubectl exec deployment/kvorum-archive --" \
         "sh -c 'kvorum backup restore \"\$ARCHIVE\" --dry-run --to TIME'" >&2; exit 2 ;;
-    --config | --config=* | --data | --data=* | --help | -h* | --version)
+    --config | --config=* | --data | --data=* | --name | --name=* | --help | -h* | --version)
       echo "restore.sh: omit '$1'; see docs/operate/kubernetes.md" >&2; exit 2 ;;
     *) options="$options, '$(printf %s "$1" | sed "s/'/''/g")'" ;;
   esac

@@ -6,34 +6,20 @@ import os
 import re
 import ssl
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import aiohttp
 import pytest
 import yaml
 
-from kvorum import TLS, AsyncClient, PermissionDenied
+from kvorum import PermissionDenied
 from kvorum_server.config.loading import load
 from kvorum_server.config.options import Config
+from tests.deploy.containers import DOCKERFILE, ComposeCluster, compose_file, variables_of_image
 from tests.deploy.tools import DEPLOY
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
+from tests.kit.cluster import eventually
 from tests.kit.docs import ROOT
-
-DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
-
-
-def compose_file() -> dict[str, Any]:
-    """Return the parsed Compose file."""
-    found: dict[str, Any] = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
-    return found
-
-
-def variables_of_image() -> dict[str, str]:
-    """Return the KVORUM_ variables that the image sets."""
-    return dict(re.findall(r"\b(KVORUM_\w+)=(\S+)", DOCKERFILE))
 
 
 def test_compose_nodes_are_configured_as_one_cluster() -> None:
@@ -81,53 +67,6 @@ def test_every_mounted_file_exists() -> None:
     assert len(files) == 3
     assert all((DEPLOY / file).exists() for file in files)
     assert set(mounted) - set(files) == set(named)
-
-
-class ComposeCluster(Cluster):
-    """The nodes and one-off services of the Compose file, run as local processes."""
-
-    def __init__(self, directory: Path) -> None:
-        self.tls = directory / "tls"
-        self.tls.mkdir()
-        self._services = compose_file()["services"]
-        assert self.run_once("certificates")
-        super().__init__(directory)
-
-    def start(self) -> None:
-        """Start the nodes with the options from the Compose file."""
-        for node in self.nodes:
-            service = self._services[node.name]
-            own = [word.replace("/tls/", f"{self.tls}/") for word in service["command"]]
-            optional = service["environment"]["KVORUM_TLS_CLIENT_CERTIFICATES"]
-            own += ["--queue-metrics-users", service["environment"]["KVORUM_QUEUE_METRICS_USERS"]]
-            ca = f"--tls-ca={self.tls}/ca.pem"
-            node.start(*own, ca, f"--tls-client-certificates={optional}")
-
-    def run_once(self, name: str, endpoints: str = "", volume: Path | None = None) -> bool:
-        """Run the script of the service `name`, and return whether it succeeded."""
-        service = self._services[name]
-        variables = {
-            variable: value.replace("/tls/", f"{self.tls}/")
-            for variable, value in service["environment"].items()
-        }
-        programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        (script,) = service["command"]
-        command = [
-            *service["entrypoint"],
-            script.replace("$$", "$").replace("/tls/", f"{self.tls}/"),
-        ]
-        done = subprocess.run(
-            command,
-            cwd=volume or self.tls,
-            env=variables | {"PATH": programs, "KVORUM_ENDPOINTS": endpoints},
-            check=False,
-        )
-        return done.returncode == 0
-
-    def client_of(self, user: str) -> AsyncClient:
-        """Return a client with the certificate that the Compose file created for `user`."""
-        files = [str(self.tls / name) for name in ("ca.pem", f"{user}.pem", f"{user}.key")]
-        return AsyncClient(self.endpoints, tls=TLS(*files), timeout=WAIT_TIMEOUT_SECONDS)
 
 
 @pytest.fixture

@@ -67,7 +67,10 @@ def test_restore_script_appends_the_source_to_the_archive(options: str) -> None:
 @pytest.mark.parametrize(
     "arguments",
     ["", "3", "0 image", "x image", "3 --to 12:00", "3 image --source", "3 image --source=$x"]
-    + [f"3 image {option}" for option in ("--dry-run", "--help", "--version", "--data=x")],
+    + [
+        f"3 image {option}"
+        for option in ("--dry-run", "--help", "--version", "--data=x", "--name=x")
+    ],
 )
 def test_restore_script_with_invalid_arguments_prints_no_job(arguments: str) -> None:
     command = [str(ARCHIVE / "restore.sh"), *arguments.split()]

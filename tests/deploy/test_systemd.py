@@ -283,7 +283,7 @@ async def test_documented_restore_produces_a_cluster_that_the_unit_starts(
         with (home / "nightly.kvb").open("wb") as file:
             await kv.backup(file)
         await kv.put("key", "lost")
-    _, restore, reset = documented_restore()
+    _, restore, reset, _ = documented_restore()
     machines.end()
     now = time.time_ns() // 1000
     for command, machine in zip([restore, reset], machines.machines, strict=True):

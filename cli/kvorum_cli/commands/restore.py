@@ -14,12 +14,13 @@ from kvorum_cli.commands.restore_process import (
     Options,
     Restored,
     check_empty,
-    configured_directory,
+    node_directory,
+    node_flags,
     restore_for_all,
     restore_here,
     restore_one,
 )
-from kvorum_cli.commands.restore_source import Source, from_archive, from_file
+from kvorum_cli.commands.restore_source import Source, from_archive, from_file, is_plain_file
 from kvorum_cli.internals.features import revision_hint
 from kvorum_cli.settings import (
     Command,
@@ -58,7 +59,7 @@ REVISION_MIN_MAX = 1 << 52
     "--config",
     type=UserPath(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Configuration of this machine's node, which then sends the data to the others.",
+    help="Configuration of this machine's node. [KVORUM_CONFIG, unless --data is given]",
 )
 @click.option(
     "--data",
@@ -80,13 +81,13 @@ REVISION_MIN_MAX = 1 << 52
 @click.option(
     "--base-port", type=Number(1, 65_535), metavar="PORT", help="Port of the first node. [7400]"
 )
-@click.option("--name", metavar="NAME", help="Restore only the partitions of this node.")
+@click.option("--name", metavar="NAME", help="Name of this machine's node.")
 @click.option(
     "--initial-cluster",
     metavar="NAME=HOST:PORT,...",
-    help="Nodes of the new cluster. [with --config: the old members]",
+    help="Nodes of the new cluster. [on a node: the old members]",
 )
-@click.option("--token", metavar="TEXT", help="With --name: ID of this restore.")
+@click.option("--token", metavar="TEXT", help="ID of a restore on every machine.")
 @click.option(
     "--partitions", type=Number(1), metavar="N", help="Number of partitions. [as in the backup]"
 )
@@ -97,14 +98,14 @@ REVISION_MIN_MAX = 1 << 52
     "--replicas",
     type=Number(1),
     metavar="N",
-    help=f"Replicas of each partition. [with --config: as before; or {REPLICAS_DEFAULT_HELP}]",
+    help=f"Replicas of each partition. [on a node: as before; or {REPLICAS_DEFAULT_HELP}]",
 )
 @click.option(
     "--write-quorum",
     type=Number(0),
     metavar="N",
     help="With paxos: replicas that must store a write before it is acknowledged; 0 = a majority. "
-    "[with --config: as before; or 0]",
+    "[on a node: as before; or 0]",
 )
 @click.option(
     "--revision-bump",
@@ -165,18 +166,22 @@ def restore(
     ID, and its revisions and fencing tokens exceed all earlier ones. If an archive shows that
     access was withdrawn after the restored time, the command requires --access.
 
-    With --config, run the command on one stopped node, whose old data is moved aside. Run
+    With --config or without --data, run the command on one stopped node, whose old data is moved
+    aside. It reads the node's options from flags, then KVORUM_* variables, then the file. Run
     'kvorum-server reset' on the other nodes, and start all of them in any order.
 
     With only --data, all nodes are created on this machine, for 'kvorum up'.
 
-    With --name, each machine loads its own partitions, which avoids their transfer. All machines
-    then need the same FILE, --initial-cluster, --token and --revision-min.
+    With --data, --name and --token, each machine loads its own partitions, which avoids their
+    transfer. All machines then need the same FILE, --initial-cluster, --token and --revision-min.
     """
-    if config is None and data is None and not dry_run:
-        raise click.UsageError("give a node's --config, or --data for a cluster on this machine")
-    _check_target(config, (name, initial_cluster, token), is_local=bool(nodes or base_port))
-    if name and revision_min is None:
+    is_local = bool(nodes or base_port)
+    # Variables never turn --data into a node's directory, whose contents would be replaced.
+    is_on_node = config is not None or (data is None and token is None and not is_local)
+    if data is None and not (is_on_node or dry_run):
+        raise click.UsageError("--token, --nodes and --base-port require --data DIRECTORY")
+    _check_target(is_on_node, (name, initial_cluster, token), is_local=is_local)
+    if token and revision_min is None:
         raise click.UsageError(
             "two restores would issue the same fencing tokens; restore on one machine with "
             "--config, or give all machines the output of one 'date +%s%6N' as --revision-min"
@@ -193,11 +198,14 @@ def restore(
         without_users=without_users,
         limits=limits,
     )
-    directory = data or (configured_directory(config) if config else None)
-    if directory and config is None and not dry_run:
-        check_empty(directory)
+    flags = node_flags(config, data, name, initial_cluster)
+    directory = data
+    if data is None and not is_plain_file(file) and (config or not dry_run):
+        directory = node_directory(options, flags)  # temporary copies belong on the node's disk
+    if data and not (is_on_node or dry_run):
+        check_empty(data)
     if isinstance(file, str):
-        time = _time(to, before, is_shared=bool(name))
+        time = _time(to, before, is_shared=bool(token))
         choice = AccessChoice(file, access, without_users)
         opening = from_archive(options, choice, time, directory, is_before=before is not None)
     else:
@@ -211,19 +219,19 @@ def restore(
         if dry_run:
             preview(source)
             return
-        assert directory is not None, "only a dry run has no target"
         options = source.options
         with progress_bar("restoring") as show:
-            if config is not None:
-                restored = restore_for_all(options, config, directory, initial_cluster, show)
-                next_step = _steps_for_members(restored)
-            elif name and initial_cluster and token:
-                restored = restore_one(options, directory, name, initial_cluster, token, show)
+            if is_on_node:
+                restored = restore_for_all(options, flags, show)
+                next_step = _steps_for_members(restored, config)
+            elif data and name and initial_cluster and token:
+                restored = restore_one(options, data, name, initial_cluster, token, show)
                 next_step = ""
             else:
-                restored = restore_here(options, directory, nodes or 1, base_port, show)
-                next_step = f"; 'kvorum up --data {as_typed(directory)}' starts it"
-    _report(restored, directory, source, next_step)
+                assert data is not None, "only a dry run has no target"
+                restored = restore_here(options, data, nodes or 1, base_port, show)
+                next_step = f"; 'kvorum up --data {as_typed(data)}' starts it"
+    _report(restored, data or restored.data, source, next_step)
 
 
 def _time(to: str | None, before: str | None, *, is_shared: bool) -> datetime | None:
@@ -238,16 +246,14 @@ def _time(to: str | None, before: str | None, *, is_shared: bool) -> datetime | 
     return point
 
 
-def _steps_for_members(restored: Restored) -> str:
+def _steps_for_members(restored: Restored, config: Path | None) -> str:
     members = ", ".join(f"{name}={address}" for name, address in restored.members.items())
     lines = ["", f"the new cluster has {members}, with {counted(restored.replicas, 'replica')}"]
     if restored.old_data:
         lines.append(f"the old data is in {' and '.join(restored.old_data)}")
     if others := [name for name in restored.members if name not in restored.names]:
-        lines.append(
-            f"stop {', '.join(others)} and run 'kvorum-server reset --config FILE' there; then "
-            "start all nodes"
-        )
+        reset = "kvorum-server reset --config FILE" if config else "kvorum-server reset"
+        lines.append(f"stop {', '.join(others)} and run '{reset}' there; then start all nodes")
     return "\n".join(lines)
 
 
@@ -275,11 +281,11 @@ def _report(restored: Restored, data: Path, source: Source, next_step: str) -> N
     )
 
 
-def _check_target(config: Path | None, machine: tuple[str | None, ...], *, is_local: bool) -> None:
-    name, _, token = machine
-    if config is not None:
-        if name or token or is_local:
-            raise click.UsageError("--config excludes --name, --token, --nodes and --base-port")
+def _check_target(is_on_node: bool, machine: tuple[str | None, ...], *, is_local: bool) -> None:
+    *_, token = machine
+    if is_on_node:
+        if token or is_local:
+            raise click.UsageError("--config excludes --token, --nodes and --base-port")
         return
     if any(machine) and not all(machine):
         raise click.UsageError("--name, --initial-cluster and --token must be given together")

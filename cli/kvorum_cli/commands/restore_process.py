@@ -19,9 +19,7 @@ import os
 import secrets
 import shutil
 import subprocess
-import sys
 import time
-import tomllib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -33,7 +31,7 @@ from kvorum_cli.input_files import input_name
 from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, require_server
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.files.git_ignore import is_unused, make_ignored, remove_if_unused
-from kvorum_proto.files.user_files import decode_text, expand_home
+from kvorum_proto.runtime.server_extra import server_environment
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
 USAGE_CODE = 2
@@ -81,6 +79,8 @@ class Options:
 class Restored:
     """The result of a restore. `revisions` maps each group to its revision."""
 
+    data: Path
+    """The directory of the node that was restored last."""
     names: tuple[str, ...]
     cluster_id: str
     items: int
@@ -95,48 +95,38 @@ class Restored:
     """The directories to which the node's previous files were moved."""
 
 
-def configured_directory(config: Path | None) -> Path:
-    """Return the data directory in a node's configuration file. Raise Stop on failure."""
-    assert config is not None
-    try:
-        data = tomllib.loads(decode_text(config.read_bytes())).get("data")
-    except (OSError, ValueError) as error:
-        raise Stop(Exit.USAGE, f"cannot read {config}: {error}") from None
-    if not isinstance(data, str) or not expand_home(data).is_absolute():
-        raise Stop(
-            Exit.USAGE,
-            f"{config} has no absolute path in the option data; name the node's directory with "
-            "--data",
-        )
-    return expand_home(data)
+def node_flags(
+    config: Path | None, data: Path | None, name: str | None, initial_cluster: str | None
+) -> list[str]:
+    """Return the flags that select a node. The server adds the variables and the file."""
+    data = data and data.absolute()
+    flags = {"config": config, "data": data, "name": name, "initial-cluster": initial_cluster}
+    return [f"--{flag}={value}" for flag, value in flags.items() if value is not None]
 
 
-def restore_for_all(
-    options: Options, config: Path, data: Path, initial_cluster: str | None, show: Show
-) -> Restored:
-    """Restore all partitions on the node that `config` describes. Raise Stop on failure."""
-    require_server()
+def node_directory(options: Options, flags: list[str]) -> Path:
+    """Return the data directory of the node that `flags` select. Raise Stop on failure."""
+    last, _ = _run(options.with_first_revision(), [*flags, "--locate"], lambda _: None)
+    return Path(str(last["data"]))
+
+
+def restore_for_all(options: Options, flags: list[str], show: Show) -> Restored:
+    """Restore all partitions on the node that `flags` select. Raise Stop on failure."""
     size_bytes = options.size_bytes
-    target = [f"--config={config}"]
-    if initial_cluster is not None:
-        target.append(f"--initial-cluster={initial_cluster}")
-    return _run(
-        options.with_first_revision(), data, target, lambda done: show("", done, size_bytes)
-    )
+    return _restore(options.with_first_revision(), flags, lambda done: show("", done, size_bytes))
 
 
 def restore_one(
     options: Options, data: Path, name: str, initial_cluster: str, token: str, show: Show
 ) -> Restored:
     """Restore one node of a multi-machine cluster. Raise Stop on failure."""
-    require_server()
     size_bytes = options.size_bytes
-    target = _node(name, initial_cluster, token)
-    return _run(options, data, target, lambda done: show(name, done, size_bytes))
+    target = _node(data, name, initial_cluster, token)
+    return _restore(options, target, lambda done: show(name, done, size_bytes))
 
 
-def _node(name: str, initial_cluster: str, token: str) -> list[str]:
-    return [f"--name={name}", f"--initial-cluster={initial_cluster}", f"--token={token}"]
+def _node(data: Path, name: str, initial_cluster: str, token: str) -> list[str]:
+    return [*node_flags(None, data, name, initial_cluster), f"--token={token}"]
 
 
 def restore_here(
@@ -165,10 +155,9 @@ def restore_here(
         for number, node in enumerate(manifest.nodes):
             before = number * size_bytes
             made.append(data / node.name)
-            restored = _run(
+            restored = _restore(
                 options,
-                data / node.name,
-                _node(node.name, manifest.initial_cluster, token),
+                _node(data / node.name, node.name, manifest.initial_cluster, token),
                 lambda read_bytes, before=before, name=node.name: show(  # type: ignore[misc]
                     name, before + read_bytes, size_bytes * nodes
                 ),
@@ -204,14 +193,12 @@ def _header(options: Options) -> BackupHeader:
 
 
 def _run(
-    options: Options,
-    data: Path,
-    target: list[str],
-    progress: Callable[[int], None],
-) -> Restored:
-    """Run ``kvorum-server restore`` for one directory. Raise Stop on failure."""
-    command = [sys.executable, "-P", "-m", "kvorum_server", "restore"]
-    command += ["--data", str(data.absolute()), *target]
+    options: Options, target: list[str], progress: Callable[[int], None]
+) -> tuple[dict[str, object], str]:
+    """Run ``kvorum-server restore``, and return its last line and its standard error. Raise Stop
+    on failure.
+    """
+    command = [*require_server(), "restore", *target]
     if options.partitions is not None:
         command += ["--partitions", str(options.partitions)]
     if options.replicas is not None:
@@ -237,6 +224,7 @@ def _run(
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
+        env=server_environment(),
         start_new_session=True,
     ) as child:
         assert child.stdout is not None, "stdout is a pipe"
@@ -253,7 +241,7 @@ def _run(
             raise
     if child.returncode != 0:
         raise _stop(child.returncode, stderr_text)
-    return _restored(last["restored"], stderr_text)
+    return last, stderr_text
 
 
 def _stop(code: int, stderr_text: str) -> Stop:
@@ -266,7 +254,9 @@ def _stop(code: int, stderr_text: str) -> Stop:
     return Stop(Exit.BUG, f"kvorum-server restore exited with {code}: {line}")
 
 
-def _restored(result: object, stderr_text: str) -> Restored:
+def _restore(options: Options, target: list[str], progress: Callable[[int], None]) -> Restored:
+    last, stderr_text = _run(options, target, progress)
+    result = last["restored"]
     assert isinstance(result, dict), "the last line contains the result"
     revisions = {int(group): int(revision) for group, revision in result["revisions"].items()}
     items = int(result["items"])
@@ -277,6 +267,7 @@ def _restored(result: object, stderr_text: str) -> Restored:
         if line.startswith(SERVER_PREFIX)
     )
     return Restored(
+        data=Path(result["data"]),
         names=(result["name"],),
         cluster_id=result["cluster_id"],
         items=items,

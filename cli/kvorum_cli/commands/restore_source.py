@@ -34,12 +34,19 @@ class Source:
         return {"time": self.state.time.isoformat(), **self.access.json_fields()}
 
 
+def is_plain_file(file: Path | str) -> bool:
+    """Return whether a subprocess can open the source by name, so that it needs no copy."""
+    if isinstance(file, str):
+        return False
+    # A path such as /dev/stdin or /dev/fd/3 refers to a descriptor of this process.
+    return file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev")
+
+
 @contextmanager
 def from_file(options: Options, data: Path | None) -> Iterator[Source]:
     """Open a backup file. `options` gets a stream only if a subprocess cannot open it by name."""
     file = options.file
-    # A path such as /dev/stdin or /dev/fd/3 refers to a descriptor of this process.
-    if file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev"):
+    if is_plain_file(file):
         yield Source(options)
         return
     with (

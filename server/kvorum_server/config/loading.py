@@ -85,9 +85,7 @@ def load(
     >>> load(["--tick-ms", "10"], {"KVORUM_TICK_MS": "50", "KVORUM_LOG_BYTES_MAX": "1GiB"}).tick_ms
     10
     """
-    written = {**_from_environment(environment, warn), **_from_flags(arguments)}
-    file = written.pop("config", None)
-    given = {**_from_file(file), **written} if file else written
+    given = _from_all_sources(arguments, environment, warn)
     values = {name: _convert(name, entry) for name, entry in given.items()}
     # An explicit limit on the history also limits the history for undo, because its purpose may be
     # to erase secrets.
@@ -109,12 +107,16 @@ def load(
     return config
 
 
-def options_in(file: Path) -> dict[str, Any]:
-    """Return the options in the TOML `file`. Other sources may complete them, so they are validated
-    only separately.
+def given_options(
+    names: Iterable[str], arguments: Sequence[str], environment: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return those of the options `names` that a source sets, with the precedence of `load`.
+
+    Other options are not validated, because a tool may lack the node's flags, and may have a
+    client's ``KVORUM_TLS_*`` variables.
     """
-    given = _from_file(_RawValue("--config", file))
-    return {name: _convert(name, entry) for name, entry in given.items()}
+    given = _from_all_sources(arguments, environment, lambda _: None)
+    return {name: _convert(name, given[name]) for name in names if name in given}
 
 
 def flag_of(name: str) -> str:
@@ -143,6 +145,14 @@ def default_of(name: str) -> str:
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise ConfigError(message.removeprefix("argument "))
+
+
+def _from_all_sources(
+    arguments: Sequence[str], environment: Mapping[str, str], warn: Callable[[str], object]
+) -> dict[str, _RawValue]:
+    written = {**_from_environment(environment, warn), **_from_flags(arguments)}
+    file = written.pop("config", None)
+    return {**_from_file(file), **written} if file else written
 
 
 def _from_flags(arguments: Sequence[str]) -> dict[str, _RawValue]:

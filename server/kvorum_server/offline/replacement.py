@@ -4,6 +4,7 @@ The log and the state may be mount points, so their files move one by one. Meanw
 keeps the node from starting, and lets a repeated command continue. No old file is deleted.
 """
 
+import argparse
 import errno
 import itertools
 import os
@@ -17,9 +18,10 @@ from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.files import lost_nodes
 from kvorum_proto.files.durability import make_durably, sync_directory
 from kvorum_proto.files.git_ignore import make_ignored
+from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PendingRestore
 from kvorum_server.config.errors import ConfigError
-from kvorum_server.config.loading import options_in
+from kvorum_server.config.loading import given_options
 from kvorum_server.config.options import Config
 from kvorum_server.node.last_backups import BACKUPS_FILE
 from kvorum_server.offline.replay import replayed_catalog
@@ -35,17 +37,46 @@ STAGING = "restoring"
 NODE_OPTIONS = ("name", "data", "initial_cluster", "consensus", "write_quorum", "initial_level")
 
 
-def node_config(file: Path, data: Path | None) -> Config:
-    """Return the options in `file` that a replacement needs. `data` overrides the file's option."""
-    options = {name: value for name, value in options_in(file).items() if name in NODE_OPTIONS}
-    if data is not None:
-        options["data"] = data.absolute()
-    config = Config(**options)
-    if not config.data.is_absolute():
+@dataclass(frozen=True, slots=True)
+class SelectedNode:
+    """The node that the operator has selected. `config` has only its `NODE_OPTIONS`."""
+
+    config: Config
+    is_named: bool
+    """Whether the operator has given the name. Otherwise `config` has the default name."""
+
+
+def add_node_flags(options: argparse.ArgumentParser) -> None:
+    options.add_argument(
+        "--config", type=expand_home, help="The node's configuration file. [KVORUM_CONFIG]"
+    )
+    options.add_argument(
+        "--data", type=expand_home, help="The node's data directory. [KVORUM_DATA, or the file]"
+    )
+    options.add_argument("--name", help="The node's name. [KVORUM_NAME, or the file]")
+
+
+def selected_node(given: argparse.Namespace) -> SelectedNode:
+    """Read a node's options from the flags of `add_node_flags`, the variables and the file."""
+    flags = {
+        "config": given.config,
+        "data": given.data and given.data.absolute(),
+        "name": given.name,
+    }
+    arguments = [f"--{name}={value}" for name, value in flags.items() if value is not None]
+    options = given_options(NODE_OPTIONS, arguments, os.environ)
+    # A relative path, such as the default, refers to the unknown working directory of the node.
+    if "data" not in options:
         raise ConfigError(
-            f"{file} has no absolute path in the option data; name the node's directory with --data"
+            "no flag, variable or file sets the option data; give a node's --config, or name a "
+            "directory with --data or KVORUM_DATA"
         )
-    return config
+    if not options["data"].is_absolute():
+        raise ConfigError(
+            f"the option data is the relative path {options['data']}; set KVORUM_DATA to the "
+            "absolute path of the node's directory"
+        )
+    return SelectedNode(Config(**options), is_named="name" in options)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +86,18 @@ class Replacement:
     """The result of an earlier restore or reset, if the node has not joined a cluster since."""
     cluster: Bootstrap
     """The node's last cluster with its current members and replicas, as far as it is readable."""
+    owner: str = ""
+    """The node's name in that cluster, if it is readable."""
     freeze_epoch: int = 0
+
+    def check_owner(self, name: str) -> None:
+        """Raise ConfigError if the old data belongs to another node than `name`."""
+        if self.owner not in ("", name):
+            raise ConfigError(
+                f"this node's name is {name!r}, but {self.data} is the data directory of "
+                f"{self.owner!r}; correct --name or --data, or KVORUM_NAME or KVORUM_DATA, which "
+                "override the configuration file"
+            )
 
     def has_continued_after(self, final: BackupHeader) -> bool:
         """Return whether the cluster of a `final` backup was resumed, or was already restored."""
@@ -130,7 +172,9 @@ def _from_log(data: Path, disk: FileDisk) -> Replacement | None:
         recovered_from=bootstrap.recovered_from,
         write_quorum=bootstrap.write_quorum,
     )
-    unreadable = Replacement(data, None, cluster)
+    identity = check.reading.state.identity
+    owner = next((one.name for one in bootstrap.members if one.identity == identity), "")
+    unreadable = Replacement(data, None, cluster, owner)
     replica = check.replicas.get(CATALOG_GROUP)
     if replica is None or replica.state_lost or check.findings.kept:
         return unreadable
@@ -143,9 +187,11 @@ def _from_log(data: Path, disk: FileDisk) -> Replacement | None:
         return unreadable
     cluster.replicas = catalog.replicas
     for member in sorted(catalog.members(), key=lambda member: member.ring_number):
+        if member.identity == identity:
+            owner = member.name
         if not (member.leaving_since or member.learner):
             cluster.members.append(InitialMember(name=member.name, address=member.address))
-    return Replacement(data, None, cluster, catalog.freeze.epoch)
+    return Replacement(data, None, cluster, owner, catalog.freeze.epoch)
 
 
 def _make_like_parent(directory: Path) -> None:

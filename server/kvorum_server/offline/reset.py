@@ -2,32 +2,29 @@
 
 from collections.abc import Sequence
 
-from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.peer_pb2 import PendingRestore
 from kvorum_server.offline import ToolError, ToolOptions
-from kvorum_server.offline.replacement import node_config, replacing
+from kvorum_server.offline.replacement import add_node_flags, replacing, selected_node
 
 
 def main(arguments: Sequence[str]) -> int:
     options = ToolOptions(
         "reset",
         "Move a stopped node's data aside. The node then waits for the node on which you have run "
-        "'kvorum backup restore --config', and never creates an empty cluster.",
+        "'kvorum backup restore', and never creates an empty cluster.",
     )
-    options.add_argument(
-        "--config", type=expand_home, required=True, help="The node's configuration file."
-    )
-    options.add_argument(
-        "--data", type=expand_home, help="The node's data directory. [from the file]"
-    )
+    add_node_flags(options)
     options.add_argument(
         "--discard-restore",
         action="store_true",
         help="Also reset a node on which a backup was restored.",
     )
     given = options.parse_args(arguments)
-    config = node_config(given.config, given.data)
+    node = selected_node(given)
+    config = node.config
     with replacing(config.data) as replacement:
+        if node.is_named:  # a reset stores no name, so it does not need one
+            replacement.check_owner(config.name)
         pending = replacement.pending
         if pending is not None and pending.ends and not given.discard_restore:
             raise ToolError(
@@ -37,6 +34,9 @@ def main(arguments: Sequence[str]) -> int:
             )
         # A later restore on this node still finds the members.
         old = replacement.commit(PendingRestore(bootstrap=replacement.cluster))
-    moved = f"its old data is in {' and '.join(map(str, old))}" if old else "it had no data"
-    print(f"{config.name} is empty, and waits for the restored node when you start it; {moved}")
+    moved = f"it had no data in {config.data}"
+    if old:
+        moved = f"its old data is in {' and '.join(map(str, old))}"
+    name = config.name if node.is_named else "the node"
+    print(f"{name} is empty, and waits for the restored node when you start it; {moved}")
     return 0

@@ -18,9 +18,18 @@ class Section:
         found = re.search(pattern, text, re.DOTALL | re.MULTILINE)
         assert found, f"{self._title} does not exist"
         self._code: list[str] = []
+        self._blocks: list[list[str]] = []
         for block, inline in FENCED_OR_INLINE.findall(found[1]):
             lines = block.replace("\\\n", " ").splitlines() if block else [inline]
-            self._code += [re.sub(r"^[$#] | # .*", "", " ".join(line.split())) for line in lines]
+            commands = [re.sub(r"^[$#] | # .*", "", " ".join(line.split())) for line in lines]
+            self._code += commands
+            if block:
+                self._blocks.append(commands)
+
+    def block(self) -> list[str]:
+        """Return the commands of the section's only code block."""
+        (commands,) = self._blocks
+        return commands
 
     def command(self, pattern: str, examples: Mapping[str, object] | None = None) -> str:
         """Return the first command that matches `pattern`, with real values for its `examples`."""

@@ -11,7 +11,13 @@ import pytest
 
 from kvorum import KvorumError
 from kvorum_server.storage.pending_restore import read_pending
-from tests.kit.cluster import Cluster, NodeProcess, eventually, loopback, run_program
+from tests.kit.cluster import (
+    Cluster,
+    NodeProcess,
+    eventually,
+    loopback,
+    run_program,
+)
 from tests.kit.fork_server import KVORUM, SERVER
 
 DATA = {f"key/{number}": str(number) for number in range(200)}
@@ -39,8 +45,12 @@ def config_of(node, extra=""):
 
 
 def restore(node, *options, code=0, extra=""):
-    file = str(node.data.parent / "backup.kvb")
-    done = run_program(KVORUM, "backup", "restore", file, config_of(node, extra), *options)
+    return restore_from(node.data.parent, config_of(node, extra), *options, code=code)
+
+
+def restore_from(directory, *options, code=0, **variables):
+    file = str(directory / "backup.kvb")
+    done = run_program(KVORUM, "backup", "restore", file, *options, **variables)
     assert done.returncode == code, done.stderr
     return done.stdout + done.stderr
 
@@ -131,6 +141,7 @@ async def test_reset_nodes_wait_for_a_restored_node_that_had_joined(tmp_path):
             await eventually(is_voter, "n4 votes")
             await asyncio.sleep(0.5)
         cluster.end()
+        assert "directory of 'n4'" in restore(joined, "--name=n1", code=2)
         restore(joined)
         reset(*initial)
         for node in initial:
@@ -231,6 +242,45 @@ async def test_lost_disks_use_the_configured_members(tmp_path):
         restore(cluster.nodes[1], extra=f'initial_cluster = "{cluster.initial}"')
         cluster.start()
         await check_restored(cluster)
+
+
+async def test_single_node_without_initial_cluster_needs_the_flag_only_after_data_loss(tmp_path):
+    cluster = Cluster(tmp_path, 1)
+    node = cluster.nodes[0] = NodeProcess("n1", loopback(1)[0], tmp_path, [])
+    try:
+        node.start(f"--initial-cluster=n1={node.address}")
+        async with cluster.client() as kv:
+            await kv.put_many(DATA)
+            await kv.backup(tmp_path / "backup.kvb")
+        node.end()
+        assert f"has n1={node.address}," in restore(node)
+        shutil.rmtree(node.data)
+        assert "even a single one, in --initial-cluster" in restore(node, code=2)
+        restore(node, f"--initial-cluster=n1={node.address}")
+        node.start()
+        await check_restored(cluster, replicas=1)
+    finally:
+        node.end()
+
+
+async def test_variables_select_a_node_only_without_a_local_target(tmp_path):
+    async with saved_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+    variables = {
+        "KVORUM_CONFIG": config_of(node).removeprefix("--config="),
+        "KVORUM_DATA": str(node.data),
+        "KVORUM_NAME": "n1",
+        "KVORUM_TLS_CA": str(tmp_path / "missing.pem"),
+    }
+    trial = f"--data={tmp_path / 'new'}"
+    assert "'kvorum up --data" in restore_from(tmp_path, trial, **variables)
+    assert "is not empty" in restore_from(tmp_path, f"--data={node.data}", code=5, **variables)
+    for option in ("--nodes=3", "--token=t"):
+        assert "require --data" in restore_from(tmp_path, option, code=2, **variables)
+    assert "give a node's --config" in restore_from(tmp_path, code=2)
+    assert not (node.data / "old-1").exists()
+    report = json.loads(restore_from(tmp_path, "--output=json", **variables))
+    assert (report["data"], report["old_data"]) == (str(node.data), [str(node.data / "old-1")])
 
 
 async def test_lost_disks_keep_the_replicas_of_the_backup(tmp_path):
