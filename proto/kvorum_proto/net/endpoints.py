@@ -162,6 +162,16 @@ def is_loopback(address: str) -> bool:
     return ip_address(host).is_loopback if is_literal(host) else host.lower() == "localhost"
 
 
+def is_wildcard(address: str) -> bool:
+    """Return whether `address` is a wildcard address, which peers cannot connect to.
+
+    >>> is_wildcard("0.0.0.0:7400"), is_wildcard("[::]:7400"), is_wildcard("db1:7400")
+    (True, True, False)
+    """
+    host, _ = split_address(address) or ("", 0)
+    return is_literal(host) and ip_address(host).is_unspecified
+
+
 def is_literal(host: str) -> bool:
     try:
         ip_address(host)

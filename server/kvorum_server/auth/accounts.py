@@ -300,6 +300,14 @@ class AccountTable:
         )
 
 
+def initial_accounts(administrator: str) -> BackupUsers:
+    """Return the accounts that ``kvorum auth enable --admin`` would create in a new cluster."""
+    everything = Grant(key=b"\x01", range_end=TO_THE_END, read=True, write=True)
+    role = Role(name="admin", grants=[everything], capabilities=sorted(CAPABILITIES))
+    user = User(name=administrator, number=1, roles=[role.name], password_version=1)
+    return BackupUsers(enabled=True, users=[user], roles=[role], last_number=user.number)
+
+
 def check_name(kind: str, name: str, level: int) -> None:
     """Raise CatalogRejection unless a user or role name is safe in a certificate, an HTTP header
     and a log line.

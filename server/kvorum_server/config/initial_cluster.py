@@ -10,7 +10,6 @@ import hashlib
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from ipaddress import ip_address
 from typing import Self
 
 from kvorum_proto.net import endpoints
@@ -127,16 +126,6 @@ def split_address(address: str) -> tuple[str, int]:
             "65535 and an IPv6 host in brackets"
         )
     return parts
-
-
-def is_wildcard(address: str) -> bool:
-    """Return whether `address` is a wildcard address, which peers cannot connect to.
-
-    >>> is_wildcard("0.0.0.0:7400"), is_wildcard("[::]:7400"), is_wildcard("db1:7400")
-    (True, True, False)
-    """
-    host, _ = split_address(address)
-    return endpoints.is_literal(host) and ip_address(host).is_unspecified
 
 
 def _parse_member(part: str) -> tuple[str, str]:

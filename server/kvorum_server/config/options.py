@@ -184,6 +184,12 @@ class Config:
         "can still run it; 0 = the highest level that all initial nodes support.",
         0,
     )
+    initial_admin: str = _option(
+        Group.CLUSTER,
+        "",
+        "User who gets all permissions in a new cluster, which then starts with auth enabled. "
+        "Requires TLS; empty = auth starts disabled.",
+    )
 
     peer_transport: str = _option(
         Group.CLUSTER,

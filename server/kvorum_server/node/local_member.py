@@ -10,9 +10,11 @@ Information about the cluster comes from three sources, in order of precedence:
 from collections.abc import Callable, Iterable, Mapping
 
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
+from kvorum_proto.net.endpoints import is_wildcard
 from kvorum_proto.peer_pb2 import Bootstrap, PeerHello
+from kvorum_server.auth.accounts import initial_accounts
 from kvorum_server.config.errors import ConfigError
-from kvorum_server.config.initial_cluster import InitialCluster, is_wildcard, parse_addresses
+from kvorum_server.config.initial_cluster import InitialCluster, parse_addresses
 from kvorum_server.config.options import Config
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.startup_checks import (
@@ -267,6 +269,7 @@ class LocalMember:
             write_quorum=config.write_quorum,
             initial_cluster_hash=self._initial_cluster.hash,
             settings=config,
+            users=initial_accounts(config.initial_admin) if config.initial_admin else None,
             level=common_level(hellos[name] for name, _ in members),
         )
 

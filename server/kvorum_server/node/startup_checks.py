@@ -13,21 +13,24 @@ Every failure is a one-line ConfigError with a remedy. Checks that need another 
 from collections.abc import Mapping
 
 from kvorum_proto.agreement import write_quorum_problem
-from kvorum_proto.net.endpoints import is_literal
+from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.net.endpoints import is_literal, is_wildcard
 from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_server.auth.accounts import check_name
 from kvorum_server.config.errors import ConfigError
-from kvorum_server.config.initial_cluster import InitialCluster, is_wildcard, split_address
+from kvorum_server.config.initial_cluster import InitialCluster, split_address
 from kvorum_server.config.options import Config
 from kvorum_server.placement.bootstrap import choices_of, configured_choices, initial_replicas
+from kvorum_server.state_machine import CatalogRejection
 
 
 def check_first_start(config: Config, initial_cluster: InitialCluster | None) -> None:
     """Raise ConfigError unless the options are valid for an initial node of a new cluster."""
     if initial_cluster is None:
         raise ConfigError(
-            "initial_cluster is missing; to create a cluster, list its nodes including this one "
-            f"(--initial-cluster {config.name}={config.listen}); to join one, use --join "
-            "HOST:PORT,..."
+            f"{config.data} has no data, and initial_cluster is missing; if the data was lost, run "
+            f"`kvorum member replace {config.name}` or restore a backup; to create a cluster, list "
+            f"its nodes (--initial-cluster {config.name}={config.listen}); to join one, use --join"
         )
     if config.name not in initial_cluster.addresses:
         raise ConfigError(
@@ -37,6 +40,20 @@ def check_first_start(config: Config, initial_cluster: InitialCluster | None) ->
     problem = write_quorum_problem(config.write_quorum, replicas=replicas, protocol=config.protocol)
     if problem:
         raise ConfigError(problem)
+    if config.initial_admin:
+        _check_initial_admin(config)
+
+
+def _check_initial_admin(config: Config) -> None:
+    if config.accepts_plaintext:
+        raise ConfigError(
+            "initial_admin enables auth, which requires TLS; set tls_certificate, tls_key and "
+            "tls_ca, without tls_plain"
+        )
+    try:
+        check_name("user", config.initial_admin, FEATURE_LEVEL)
+    except CatalogRejection as rejection:
+        raise ConfigError(f"initial_admin: {rejection}") from None
 
 
 def check_restart(

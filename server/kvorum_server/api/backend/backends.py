@@ -17,6 +17,7 @@ from typing import Protocol
 
 from kvorum import AsyncClient
 from kvorum_proto.net.certificate_names import Names
+from kvorum_proto.net.endpoints import is_wildcard
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.api.backend.backend import Backend, NodeParts, Shared
 from kvorum_server.api.backend.limits import Limits
@@ -29,7 +30,7 @@ from kvorum_server.api.backend.request_rules import REQUEST_MARGIN_BYTES
 from kvorum_server.api.backend.sdk import Dialled
 from kvorum_server.api.backend.user_clients import UserClients
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.config.initial_cluster import is_wildcard, split_address
+from kvorum_server.config.initial_cluster import split_address
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 

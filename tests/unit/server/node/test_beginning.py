@@ -25,6 +25,7 @@ BOOTSTRAP = make_bootstrap(
     initial_cluster_hash=THREE.hash,
     settings=CONFIG,
 )
+TLS = {"tls_certificate": "n1.pem", "tls_key": "n1.key", "tls_ca": "ca.pem"}
 
 
 def config_with(**options: str | int) -> Config:
@@ -35,6 +36,9 @@ def config_with(**options: str | int) -> Config:
     ("config", "cluster", "reason"),
     [
         (CONFIG, None, "initial_cluster is missing.*--initial-cluster n1=127.0.0.1:7400.*--join"),
+        (config_with(initial_admin="ann"), THREE, "initial_admin enables auth, which requires TLS"),
+        (config_with(initial_admin="ann", tls_plain="accepted", **TLS), THREE, "without tls_plain"),
+        (config_with(initial_admin="ann ", **TLS), THREE, "'ann ' is not a valid user name"),
         (config_with(name="n4"), THREE, "--name 'n4' is not listed in --initial-cluster"),
         (config_with(write_quorum=2), THREE, "a write quorum of 2 needs --consensus paxos"),
         (config_with(write_quorum=1, consensus="paxos"), THREE, "a write quorum of 1 loses"),
