@@ -294,3 +294,8 @@ async def test_documented_restore_produces_a_cluster_that_the_unit_starts(
         assert item is not None
         assert item.value == b"saved"
         assert (await kv.put("key", "new")).revision > now
+
+
+def test_deploy_directory_links_to_the_templates_of_the_installer() -> None:
+    templates = ROOT / "server/kvorum_server/offline/install/systemd"
+    assert {file.resolve() for file in SYSTEMD.iterdir()} == set(templates.iterdir())

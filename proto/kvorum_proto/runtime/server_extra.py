@@ -29,6 +29,7 @@ MODULES = (
     "prometheus_client",
     "rocksdict",
     "structlog",
+    "tomlkit",
     *(() if sys.platform == "win32" else ("uvloop",)),
 )
 

@@ -349,6 +349,9 @@ def _parser() -> argparse.ArgumentParser:
             accepts ms, s, min, h, d and w. Examples: 64MiB, 512Mi, 1h30m, 7d. The
             manual also lists advanced options, which rarely need a change.
 
+            To run a node under systemd, with a file from `kvorum cluster create`:
+              kvorum-server install FILE
+
             Tools for the data directory of a stopped node (each has its own --help):
               kvorum-server verify   check the directory without changing it
               kvorum-server reset    move the data aside, to receive that of a restored node

@@ -1,4 +1,5 @@
-"""The subcommands of ``kvorum-server`` that work on a data directory without a running node.
+"""The subcommands of ``kvorum-server`` other than running a node: ``install``, and the tools that
+work on the data directory of a stopped node.
 
 Each tool is a module, listed in ``TOOLS``, whose ``main(arguments)`` returns the exit code. The
 tools use the same log, engine and row code as a node, so they leave a directory that a node could
@@ -20,6 +21,7 @@ from kvorum_server.config.errors import ConfigError
 from kvorum_server.storage.errors import StorageError
 
 TOOLS = {
+    "install": "kvorum_server.offline.install.command",
     "verify": "kvorum_server.offline.verify",
     "recover": "kvorum_server.offline.recover",
     "reset": "kvorum_server.offline.reset",

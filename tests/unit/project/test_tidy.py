@@ -80,6 +80,7 @@ ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
         "kvorum_server.storage.space_guard",
     ),
     "structlog": ("kvorum_server.node.logs",),
+    "tomlkit": ("kvorum_server.offline.install.files",),
     "uvloop": ("kvorum_server.__main__", "kvorum_cli.commands.load"),
 }
 """The only modules that may import each dependency, so that it stays easy to replace."""
