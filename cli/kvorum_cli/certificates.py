@@ -70,6 +70,10 @@ class Certificate:
     serial: str
 
     @classmethod
+    def parse(cls, pem: str, source: Path) -> Certificate:
+        return cls.of(_parse_certificates(pem.encode(), source)[0])
+
+    @classmethod
     def of(cls, certificate: x509.Certificate) -> Certificate:
         names = _alternative_names(certificate)
         node = next((name for name in names if name.endswith(NODE_SUFFIX)), "")
@@ -183,7 +187,7 @@ def make_node(
     """
     check_node_name(name)
     if force and not hosts:
-        hosts = _hosts_in(directory / f"{name}.pem")
+        hosts = hosts_in(directory / f"{name}.pem")
     names = dict.fromkeys(map(_alternative_name, (*hosts, *LOCAL_HOSTS)))
     return _make(
         _leaf_files(directory, name, force=force),
@@ -212,13 +216,18 @@ def make_user(
 def check_new_user(directory: Path, name: str) -> None:
     """Raise Stop if `make_user` would fail, without writing a file."""
     files = _user_files(directory, name, force=True)
-    _authority(directory, datetime.now(UTC))
+    check_authority(directory)
     if path := _first_existing(files):
         raise Stop(
             Exit.REFUSED,
             f"{path} exists; to keep that certificate, pass --certificate instead of "
             "--new-certificate, or choose another name",
         )
+
+
+def check_authority(directory: Path) -> None:
+    """Raise Stop unless certificates can be issued in `directory`."""
+    _authority(directory, datetime.now(UTC))
     if not os.access(directory, os.W_OK):
         raise Stop(Exit.REFUSED, f"cannot write to {directory}; correct its permissions")
 
@@ -231,7 +240,11 @@ def _user_files(directory: Path, name: str, *, force: bool) -> Files:
             f"{name!r} is not a valid user name: use 1 to {USER_NAME_BYTES_MAX} bytes, without "
             "leading or trailing spaces",
         )
-    return _leaf_files(directory, re.sub("[/:]", "_", name), force=force)
+    return _leaf_files(directory, stem_of(name), force=force)
+
+
+def stem_of(name: str) -> str:
+    return re.sub("[/:]", "_", name)
 
 
 def make_browser_file(files: Files) -> str:
@@ -269,6 +282,14 @@ def check_node_name(name: str) -> None:
             f"{name!r} cannot be used in a certificate: each dot-separated part must have 1 to 63 "
             "characters; choose another node name",
         )
+
+
+def is_valid_host(host: str) -> bool:
+    try:
+        _alternative_name(host)
+    except Stop:
+        return False
+    return True
 
 
 def _make(
@@ -411,7 +432,23 @@ def _authority(directory: Path, now: datetime) -> _Authority:
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    content = _read(path)
+    return _parse_certificates(_read(path), path)
+
+
+def chain_text(path: Path) -> str:
+    """Return the certificates in `path` as PEM, without any key that the file also contains."""
+    return _pem(read_certificates(path)).decode()
+
+
+def key_text(path: Path) -> str:
+    return _read(path).decode(errors="replace")
+
+
+def _pem(chain: Sequence[x509.Certificate]) -> bytes:
+    return b"".join(link.public_bytes(serialization.Encoding.PEM) for link in chain)
+
+
+def _parse_certificates(content: bytes, path: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(content)
     except ValueError:
@@ -423,12 +460,12 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
         ) from None
 
 
-def _hosts_in(path: Path) -> tuple[str, ...]:
-    found = _certificate_in(path)
+def hosts_in(path: Path) -> tuple[str, ...]:
+    found = certificate_in(path)
     return () if found is None else found.hosts
 
 
-def _certificate_in(path: Path) -> Certificate | None:
+def certificate_in(path: Path) -> Certificate | None:
     try:
         return Certificate.of(read_certificates(path)[0])
     except Stop:
@@ -510,8 +547,8 @@ def _write(
         serialization.PrivateFormat.PKCS8,
         serialization.NoEncryption(),
     )
-    public = b"".join(link.public_bytes(serialization.Encoding.PEM) for link in chain)
-    replaced = _certificate_in(files.certificate) if files.certificate.is_file() else None
+    public = _pem(chain)
+    replaced = certificate_in(files.certificate) if files.certificate.is_file() else None
     try:
         with deferring_signals(), ExitStack() as undo:
             if not force:

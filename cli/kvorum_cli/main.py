@@ -116,7 +116,9 @@ SECTIONS = {
         "member": Entry(
             "kvorum_cli.commands.member", "Show and change the members of the cluster."
         ),
-        "cluster": Entry("kvorum_cli.commands.cluster", "Manage cluster-wide settings."),
+        "cluster": Entry(
+            "kvorum_cli.commands.cluster", "Create a cluster's files, and manage its settings."
+        ),
         "ring": Entry("kvorum_cli.commands.ring", "Show the partition placement, or locate KEY."),
         "transactions": Entry(
             "kvorum_cli.commands.transactions", "Inspect unfinished transactions and their locks."

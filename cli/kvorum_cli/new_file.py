@@ -8,7 +8,8 @@ from typing import BinaryIO
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.signals import exiting_on_termination
-from kvorum_proto.files.staged_file import staged_file
+from kvorum_proto.files.durability import make_durably
+from kvorum_proto.files.staged_file import staged_file, write_durably
 
 
 @contextmanager
@@ -20,6 +21,15 @@ def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
     """
     with guarded_write(file, force=force), staged_file(file, file.parent, os.replace) as opened:
         yield opened
+
+
+def replace_file(file: Path, content: bytes) -> None:
+    """Create or replace a small file with mode 0600, and its directory. Raise Stop on failure."""
+    try:
+        make_durably(file.parent)
+        write_durably(file, content)
+    except OSError as error:
+        raise _cannot_write(file, error) from None
 
 
 @contextmanager
@@ -35,6 +45,8 @@ def guarded_write(file: Path, *, force: bool) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            raise Stop(
-                Exit.INPUT_OUTPUT, f"cannot write {file}: {error.strerror or error}"
-            ) from None
+            raise _cannot_write(file, error) from None
+
+
+def _cannot_write(file: Path, error: OSError) -> Stop:
+    return Stop(Exit.INPUT_OUTPUT, f"cannot write {file}: {error.strerror or error}")

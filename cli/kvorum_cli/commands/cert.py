@@ -139,7 +139,7 @@ def node(name: str, hosts: tuple[str, ...], directory: Path, days: int, force: b
     from kvorum_cli.certificates import LOCAL_HOSTS, make_node
 
     made = make_node(directory, name, hosts, days=days, force=force)
-    _print_issued(made, days)
+    print_issued(made, days)
     if settings().json:
         return
     if made.certificate.hosts == LOCAL_HOSTS:
@@ -171,16 +171,13 @@ def client(name: str, browser: bool, directory: Path, days: int, force: bool) ->
     """
     require_cryptography()
     from kvorum_cli.certificates import make_browser_file, make_user
+    from kvorum_cli.variables_file import tls_variables
 
     made = make_user(directory, name, days=days, force=force)
-    print_user_certificate(made, days, make_browser_file(made.files) if browser else "")
-
-
-def print_user_certificate(made: IssuedCertificate, days: int, password: str = "") -> None:
-    _print_issued(made, days, password)
+    print_issued(made, days, make_browser_file(made.files) if browser else "")
     if not settings().json:
         write_line("use it in a shell:")
-        for variable, path in variables(made).items():
+        for variable, path in tls_variables(made.files).items():
             write_line(f"  export {variable}={as_typed(path)}")
 
 
@@ -236,6 +233,11 @@ def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
         write_json({"serial": number, "revoked": not undo})
     else:
         write_stderr(f"certificate {number} {'is accepted again' if undo else 'revoked'}\n")
+    if file is not None and not undo:
+        from kvorum_cli.cluster_directory import valid_replaced
+
+        for copy in valid_replaced(file, name):
+            write_note(f"an earlier one is still valid; run 'kvorum cert revoke {as_typed(copy)}'")
 
 
 def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
@@ -293,14 +295,6 @@ def revoked() -> None:
         write_line(f"{certificate.serial}  {escape(certificate.name.encode())}".rstrip())
 
 
-def variables(made: IssuedCertificate) -> dict[str, str]:
-    return {
-        "KVORUM_TLS_CA": str(made.files.ca.absolute()),
-        "KVORUM_TLS_CERTIFICATE": str(made.files.certificate.absolute()),
-        "KVORUM_TLS_KEY": str(made.files.key.absolute()),
-    }
-
-
 def describe_certificate(certificate: Certificate) -> str:
     from kvorum_cli.certificates import day
 
@@ -321,7 +315,7 @@ def describe_certificate(certificate: Certificate) -> str:
     return f"{description}, {validity}{hosts}{signature}"
 
 
-def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> None:
+def print_issued(made: IssuedCertificate, days: int, password: str = "") -> None:
     """Describe a new certificate. `password` protects its optional PKCS #12 file."""
     files = made.files
     if settings().json:
@@ -337,6 +331,10 @@ def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> Non
             "the replaced certificate stays valid; if its key is lost, run "
             f"'kvorum cert revoke --serial {made.replaced.serial}'"
         )
+    note_early_expiry(made, days)
+
+
+def note_early_expiry(made: IssuedCertificate, days: int) -> None:
     # A certificate that expires earlier than requested was limited by the expiry of its CA. The
     # margin of one day covers the time since the certificate was issued.
     if made.certificate.ends < datetime.now(UTC) + timedelta(days=days - 1):

@@ -28,6 +28,7 @@ from kvorum import (
     fault_tolerance_of,
 )
 from kvorum_cli.calls import call
+from kvorum_cli.commands.cluster_files import create, renew
 from kvorum_cli.commands.member import await_change, remaining_to_converge, wait_option
 from kvorum_cli.exits import Exit, Stop, unreachable_hint
 from kvorum_cli.internals.features import status_at, undo_since
@@ -317,6 +318,10 @@ def _print_compacted(oldest: dict[int, int]) -> None:
 @click.pass_context
 def cluster(context: click.Context) -> None:
     show_help_without_subcommand(context)
+
+
+cluster.add_command(create)
+cluster.add_command(renew)
 
 
 @cluster.command(

@@ -12,22 +12,24 @@ import asyncio
 import difflib
 import sys
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 import click
 
 from kvorum import AsyncClient, ClusterStatus, Member, Membership
 from kvorum_cli.calls import call
+from kvorum_cli.commands.new_member import setup_for
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals.features import CATALOG_GROUP
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
     Number,
+    UserPath,
     settings,
     show_help_without_subcommand,
-    tls_paths,
 )
-from kvorum_cli.views.output import json_text, write_json, write_line, write_note, write_stderr
+from kvorum_cli.views.output import write_json, write_line, write_stderr
 from kvorum_cli.views.table import (
     MemberView,
     console,
@@ -35,11 +37,8 @@ from kvorum_cli.views.table import (
     member_views,
     print_renderables,
 )
-from kvorum_proto.net.endpoints import is_loopback
 from kvorum_proto.text.quoting import as_typed
 
-CONFIG_DIRECTORY = "/etc/kvorum"
-"""The directory of a node's files under the systemd unit in ``deploy/``."""
 POLL_SECONDS = 0.2
 STATUS_SECONDS_MAX = 2.0
 """A node that does not respond within this time is shown as unreachable."""
@@ -52,6 +51,13 @@ start_option = click.option(
     default=False,
     help="Wait until the node has joined and the groups have changed. [--no-wait]",
 )
+directory_option = click.option(
+    "--directory",
+    type=UserPath(file_okay=False, path_type=Path),
+    metavar="DIRECTORY",
+    help="Directory of 'kvorum cluster create': write the new node's file, and update the others.",
+)
+zone_option = click.option("--zone", metavar="ZONE", help="With --directory: the new node's zone.")
 
 
 @click.group(cls=CommandGroup)
@@ -126,7 +132,7 @@ def _json_members(membership: Membership, views: list[MemberView]) -> dict[str, 
 @member.command(
     cls=Command,
     examples="""
-    kvorum member add n4 10.0.0.4:7400
+    kvorum member add n4 10.0.0.4:7400 --directory prod
     kvorum member add n5 10.0.0.5:7400 --learner
     """,
 )
@@ -135,18 +141,24 @@ def _json_members(membership: Membership, views: list[MemberView]) -> dict[str, 
 @click.option(
     "--learner", is_flag=True, help="Add a learner: it replicates data but does not vote."
 )
+@directory_option
+@zone_option
 @start_option
-def add(name: str, address: str, learner: bool, wait: bool) -> None:
-    """Add a node and print the command that starts it.
+def add(
+    name: str, address: str, learner: bool, directory: Path | None, zone: str | None, wait: bool
+) -> None:
+    """Add a node, and write its file or print its options.
 
     HOST:PORT is the address that the other nodes use to reach the new node. Without --learner, the
     node becomes a voter once it has caught up.
     """
     _check_address(address)
+    setup = setup_for(directory, zone)
 
     async def run(client: AsyncClient) -> None:
+        setup.prepare(name, address, await client.membership())
         await client.add_member(name, address, learner=learner)
-        _print_start_command(name, address, await client.membership(), {"added": name})
+        setup.complete(await client.membership(), {"added": name})
         if wait:
             done = f"{name} is a member"
             await await_change(client, lambda now: remaining_to_join(now, name), done)
@@ -157,20 +169,29 @@ def add(name: str, address: str, learner: bool, wait: bool) -> None:
 @member.command(
     cls=Command,
     examples="""
-    kvorum member replace n2 n5 10.0.0.5:7400
+    kvorum member replace n2 n5 10.0.0.5:7400 --directory prod
     kvorum member replace n2
     """,
 )
 @click.argument("name")
 @click.argument("new_name", required=False)
 @click.argument("address", metavar="[HOST:PORT]", required=False)
+@directory_option
+@zone_option
 @start_option
-def replace(name: str, new_name: str | None, address: str | None, wait: bool) -> None:
+def replace(
+    name: str,
+    new_name: str | None,
+    address: str | None,
+    directory: Path | None,
+    zone: str | None,
+    wait: bool,
+) -> None:
     """Replace a member with a new node.
 
-    Prints the command that starts the new node. The old member, which may be down, is removed once
-    the new one has caught up. Without NEW_NAME and HOST:PORT, the new node reuses the old name and
-    address; use this for a machine that lost its disk.
+    Writes the new node's file, or prints its options. The old member, which may be down, is removed
+    once the new one has caught up. Without NEW_NAME and HOST:PORT, the new node reuses the old
+    name, address and zone; use this for a machine that lost its disk.
     """
     if new_name is not None and address is None:
         raise click.UsageError(
@@ -179,14 +200,15 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
         )
     if address is not None:
         _check_address(address)
+    setup = setup_for(directory, zone)
 
     async def run(client: AsyncClient) -> None:
         old = await _find(client, name)
         newcomer = new_name or name
         target = address or old.address
+        setup.prepare(newcomer, target, await client.membership())
         await client.replace_member(name, new_name=newcomer, address=target)
-        membership = await client.membership()
-        _print_start_command(newcomer, target, membership, {"replaced": name, "by": newcomer})
+        setup.complete(await client.membership(), {"replaced": name, "by": newcomer})
         if wait:
             done = f"{newcomer} has replaced {name}"
             await await_change(client, lambda now: remaining_to_join(now, newcomer), done)
@@ -399,35 +421,7 @@ def _print_result(fields: dict[str, object], line: str) -> None:
         write_json(fields)
     else:
         write_line(line)
-    sys.stdout.flush()  # a script may need the start command before a wait can end
-
-
-def _print_start_command(
-    name: str, address: str, membership: Membership, fields: dict[str, object]
-) -> None:
-    members = [
-        node.address for node in membership.members if not node.leaving and node.name != name
-    ]
-    join = as_typed(",".join(members))
-    command = f"kvorum-server --name {as_typed(name)} --listen {as_typed(address)} --join {join}"
-    config: dict[str, str | bool] = {"name": name, "listen": address, "join": ",".join(members)}
-    if any(tls_paths(settings()).values()):
-        files = f"--tls-certificate {as_typed(name)}.pem --tls-key {as_typed(name)}.key"
-        command += f" {files} --tls-ca ca.pem"
-        config["tls_certificate"] = f"{CONFIG_DIRECTORY}/{name}.pem"
-        config["tls_key"] = f"{CONFIG_DIRECTORY}/{name}.key"
-        config["tls_ca"] = f"{CONFIG_DIRECTORY}/ca.pem"
-    elif not is_loopback(address):  # the cluster has no TLS, so the new node cannot require it
-        command += " --insecure"
-        config["insecure"] = True
-    _print_result(
-        {**fields, "start": command, "config": config},
-        f"{name} may join; start it with an empty --data directory:\n  {command}",
-    )
-    if not settings().json:  # on standard error, because scripts read the command above
-        write_note(f"under systemd, set these options in {CONFIG_DIRECTORY}/kvorum.toml instead:")
-        for option, value in config.items():
-            write_stderr(f"  {option} = {json_text(value)}\n")
+    sys.stdout.flush()  # the command may wait next
 
 
 # --- Waiting ---

@@ -13,7 +13,7 @@ import click
 
 from kvorum import Accounts, AsyncClient, Grant, InvalidRequest
 from kvorum_cli.calls import call
-from kvorum_cli.commands.cert import json_issued, print_user_certificate, require_cryptography
+from kvorum_cli.commands.cert import json_issued, print_issued, require_cryptography
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals.features import FIRST_KEY, TO_THE_END, grant_atomically, prefix_end
 from kvorum_cli.passwords import NEW_PASSWORD_FILE, read_new_password
@@ -25,7 +25,7 @@ from kvorum_cli.settings import (
     UserPath,
     settings,
 )
-from kvorum_cli.views.output import write_json, write_note, write_stderr
+from kvorum_cli.views.output import write_json, write_line, write_note, write_stderr
 from kvorum_proto.text.quoting import as_typed
 
 
@@ -40,7 +40,7 @@ class OwnRole:
 @click.command(
     cls=Command,
     examples="""
-    kvorum user add billing --prefix billing/ --new-certificate
+    kvorum user add billing --prefix billing/ --new-certificate --directory prod
     kvorum user add prometheus --capability status --new-certificate
     kvorum user add ann --role admin
     kvorum user add ann --new-password-file ./password
@@ -61,7 +61,11 @@ class OwnRole:
 @click.option(
     "--role", "roles", metavar="ROLE", multiple=True, help="Assign a role; may be repeated."
 )
-@click.option("--new-certificate", is_flag=True, help="Set no password, and create a certificate.")
+@click.option(
+    "--new-certificate",
+    is_flag=True,
+    help="Set no password, and create a certificate with a file of variables.",
+)
 @click.option(
     "--directory",
     type=UserPath(file_okay=False, path_type=Path),
@@ -104,11 +108,7 @@ def add(
     directory = directory or Path(CERTIFICATES_DEFAULT)
     grants = _grants(prefixes, everything=everything, read=read, write=write)
     own = OwnRole(grants, frozenset(capabilities)) if grants or capabilities else None
-    if new_certificate:
-        require_cryptography()
-        from kvorum_cli.certificates import check_new_user
-
-        check_new_user(directory, name)
+    endpoints = _prepare_certificate(directory, name) if new_certificate else ""
     password = None if certificate or new_certificate else read_new_password(name, file)
     before = call(lambda client: _add(client, name, password, roles, own), name)
     if any(user.name == name for user in before.users):
@@ -121,7 +121,7 @@ def add(
         write_note("auth is disabled, so every client may do everything; run 'kvorum auth enable'")
     fields: dict[str, object] = {"added": name, **({"role": name} if own else {})}
     if new_certificate:
-        fields |= _issue_certificate(directory, name)
+        fields |= _issue_certificate(directory, name, endpoints)
     if settings().json:
         write_json(fields)
 
@@ -192,11 +192,32 @@ def _check_unused(
         )
 
 
-def _issue_certificate(directory: Path, name: str) -> dict[str, object]:
-    """Create the user's certificate. Print it, or return its fields for JSON output."""
+def _prepare_certificate(directory: Path, name: str) -> str:
+    """Raise Stop if the user's files cannot be written. Return the endpoints for them."""
+    require_cryptography()
+    from kvorum_cli.certificates import check_new_user
+    from kvorum_cli.cluster_directory import ClusterDirectory
+
+    check_new_user(directory, name)
+    cluster = ClusterDirectory.find(directory)
+    if cluster is None:
+        return settings().endpoints_or_default
+    cluster.check_connection(settings())
+    return cluster.endpoints  # the shell may have those from before a node was added
+
+
+def _issue_certificate(directory: Path, name: str, endpoints: str) -> dict[str, object]:
+    """Create the user's files. Print them, or return their fields for JSON output."""
+    from kvorum_cli import variables_file
     from kvorum_cli.certificates import make_user
 
     made = make_user(directory, name)
+    variables = variables_file.path_of(made.files)
+    if variables.exists():
+        write_note(f"{variables} already existed, and was not changed")
+    else:
+        variables_file.write(made.files, endpoints)
     if not settings().json:
-        print_user_certificate(made, DAYS_DEFAULT)
-    return json_issued(made)
+        print_issued(made, DAYS_DEFAULT)
+        write_line(f"use it in a shell:\n  . {as_typed(variables.absolute())}")
+    return {**json_issued(made), "variables": str(variables)}

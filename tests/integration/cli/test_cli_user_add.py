@@ -13,6 +13,7 @@ from kvorum_cli.certificates import make_ca
 from kvorum_cli.exits import Exit
 from tests.integration.life.manual import Section
 from tests.integration.support.cli import CliRunner
+from tests.kit.docs import completed
 from tests.kit.guarded import GuardedCluster
 
 
@@ -70,7 +71,10 @@ def test_manual_command_creates_a_user_for_one_prefix(
     kvorum: CliRunner, guarded: GuardedCluster
 ) -> None:
     output = succeed(kvorum, Section("security.md", "Key permissions").command("user add"))
-    assert "export KVORUM_TLS_KEY=" in output
+    load = output.partition("use it in a shell:\n")[2].splitlines()[0]
+    assert load == f"  . {Path.cwd()}/kvorum-certs/billing.env"
+    shown = completed(f"{load} && printenv KVORUM_ENDPOINTS KVORUM_TLS_KEY", Path.cwd()).stdout
+    assert shown.split() == [guarded.endpoints, f"{Path.cwd()}/kvorum-certs/billing.key"]
     with client_of(guarded, "billing") as kv:
         kv.put("billing/a", "1")
         assert kv.get("billing/a") is not None
@@ -87,12 +91,19 @@ def test_manual_command_creates_a_user_with_a_capability(
 ) -> None:
     command = Section("deploy.md", section).command("user add")
     command = command.replace("add backup", "add saver")  # the cluster has a user "backup"
+    command = command.replace("--directory prod", "--directory kvorum-certs")
     result = json.loads(succeed(kvorum, f"{command} -o json"))
     assert (result["added"], result["key"]) == (user, f"kvorum-certs/{user}.key")
     with client_of(guarded, user) as kv:
         identity = kv.whoami()
     assert (identity.roles, identity.grants) == ((user,), ())
     assert capability in identity.capabilities
+
+
+def test_existing_file_of_variables_is_kept(kvorum: CliRunner) -> None:
+    Path("kvorum-certs/mail.env").write_text("SMTP_PASSWORD=secret\n")
+    assert "mail.env already existed" in succeed(kvorum, "user add mail --new-certificate")
+    assert Path("kvorum-certs/mail.env").read_text() == "SMTP_PASSWORD=secret\n"
 
 
 def test_user_with_a_password_gets_all_prefixes_and_roles(kvorum: CliRunner) -> None:
