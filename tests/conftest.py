@@ -50,6 +50,7 @@ Integration tests are not listed here. They are marked if they start their own n
 LONGEST_FILES = (
     "tests/simulator/mutants/test_mutants.py",
     "tests/integration/upgrades/test_rolling_upgrade.py",
+    "tests/deploy/test_guide.py",
     "tests/etcd/test_kubernetes.py",
     "tests/integration/recovery/test_archive_disaster.py",
     "tests/etcd/test_patroni.py",

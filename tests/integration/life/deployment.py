@@ -1,4 +1,4 @@
-"""The procedures of deploy.md and upgrades.md."""
+"""The first start of a cluster, and the procedures of upgrades.md."""
 
 from pathlib import Path
 
@@ -9,10 +9,10 @@ from tests.integration.support.released import RELEASES, installed
 
 
 async def deploy(site: Site) -> None:
-    """Start three nodes with TLS, auth and two partitions, and then the application."""
-    systemd = Section("deploy.md", "systemd")
-    await site.sh(systemd.command("cert ca"))
-    await site.sh(systemd.command("cert client", {"ann": ADMINISTRATOR}))
+    """Set up three nodes by hand with TLS, auth and two partitions, and start the application."""
+    tls = Section("security.md", "TLS")
+    await site.sh(tls.command("cert ca"))
+    await site.sh(tls.command("cert client", {"ann": ADMINISTRATOR}))
     _hand_out_certificate(site, ADMINISTRATOR)
     site.machines = [await site.new_machine() for _ in range(3)]
     for machine in site.machines:
@@ -20,7 +20,7 @@ async def deploy(site: Site) -> None:
         machine.configure(initial_level=RELEASES[-1].level)  # allows a rollback
         machine.start()
     await site.healthy()
-    await site.sh(systemd.command("auth enable"))
+    await site.sh(Section("security.md", "Enabling auth").command("auth enable"))
     examples = {"add billing": f"add {APPLICATION}", "--prefix billing/": "--everything"}
     await site.sh(Section("security.md", "Key permissions").command("user add", examples))
     _hand_out_certificate(site, APPLICATION)

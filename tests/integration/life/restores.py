@@ -96,7 +96,7 @@ async def restore_to_time(site: Site) -> None:
         before, time = site.application.progress, datetime.now(UTC)
         await site.application.advance()
         if predates_auth:
-            await site.sh(Section("deploy.md", "systemd").command("auth enable"))
+            await site.sh(Section("security.md", "Enabling auth").command("auth enable"))
         # A new client, because the removal of the administrator has invalidated the first one.
         async with site.client() as kv:
             for user in LEAVERS:

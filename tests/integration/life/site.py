@@ -105,8 +105,8 @@ class Site:
         machine = Machine(self.directory, len(self._all_machines) + 1)
         self._all_machines.append(machine)
         machine.install()
-        examples = {"n1": machine.name, "10.0.0.1": machine.host}
-        await self.sh(Section("deploy.md", "systemd").command("cert node", examples))
+        examples = {"n1": machine.name, "db1.example.org --host 10.0.0.1": machine.host}
+        await self.sh(Section("security.md", "TLS").command("cert node", examples))
         self.copy(["ca.pem", f"{machine.name}.pem", f"{machine.name}.key"], machine.etc)
         return machine
 
