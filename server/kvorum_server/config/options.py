@@ -187,7 +187,7 @@ class Config:
     initial_admin: str = _option(
         Group.CLUSTER,
         "",
-        "User who gets all permissions in a new cluster, which then starts with auth enabled. "
+        "Name of the administrator of a new cluster, which then starts with auth enabled. "
         "Requires TLS; empty = auth starts disabled.",
     )
 

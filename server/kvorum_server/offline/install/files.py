@@ -31,7 +31,7 @@ RECORD = DIRECTORY / "installed.node"
 CA = DIRECTORY / "ca.pem"
 CERTIFICATE = DIRECTORY / "node.pem"
 KEY = DIRECTORY / "node.key"
-"""``TMPFILES`` gives this file to the node's user, who may not exist yet when it is written."""
+"""``TMPFILES`` gives this file to the node's user, which may not exist yet when it is written."""
 SYSUSERS = Path("/etc/sysusers.d/kvorum.conf")
 TMPFILES = Path("/etc/tmpfiles.d/kvorum.conf")
 UNITS = Path("/etc/systemd/system")
