@@ -41,6 +41,7 @@ SERVER_ONLY = {
     "prometheus-client": "prometheus_client",
     "rocksdict": "rocksdict",
     "structlog": "structlog",
+    "tomlkit": "tomlkit",
     "uvloop": "uvloop",
 }
 """The distributions that the ``server`` extra adds, mapped to their import names."""

@@ -193,6 +193,8 @@ def exceptions_are_named(source: Source) -> Iterator[str]:
 def nothing_sleeps(source: Source) -> Iterator[str]:
     if source.path.parts[0] == "bench":
         return  # benchmarks assert nothing and may sleep to pace the load
+    if source.module == "kvorum_server.offline.install.service":
+        return  # it polls another process, and has no event loop
     for node in source.nodes:
         if isinstance(node, ast.Call) and dotted(node.func) in {"time.sleep", "sleep"}:
             yield source.at(node, "sleeps: wait for the event itself, with a deadline")
