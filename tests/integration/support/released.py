@@ -37,12 +37,18 @@ RELEASES = (
     Release("0.6.0", "9d536643c1bb825fbb058ca0c390e731baddb996", 8),
     Release("0.7.0", "5c8fa25126335b97237602bb3db6bdf37aa46304", 8),
     Release("0.8.0", "84c441a51e466ad34d357f0d2f82b4928e9d571a", 8),
+    Release("0.9.0", "68c1fb965bfc711e0a6f547505343790d11b0201", 9),
 )
 PREVIOUS = RELEASES[-1]
 """The only release that runs in one cluster with the current code."""
 
 ROOT = Path(__file__).resolve().parents[3]
 INSTALLED = ROOT / "build" / "releases"
+
+
+def release_of(version: str) -> Release:
+    (release,) = (release for release in RELEASES if release.version == version)
+    return release
 
 
 def rotated_by_level(releases: Sequence[Release]) -> list[object]:
@@ -92,11 +98,11 @@ def _build_wheel(release: Release, source: Path) -> Path:
 def cluster_for_old_rows(directory: Path, count: int, options: Sequence[str] = ()) -> Cluster:
     """Return an unstarted cluster that stores large values in their keys' rows, as level 5 did.
 
-    It runs the previous release until ``stop_all_and_upgrade``.
+    It runs release 0.8, the last that can write such rows, until ``stop_all_and_upgrade``.
     """
     cluster = Cluster(directory, count, options=[*options, "--initial-level", "5"])
     for node in cluster.nodes:
-        node.modules = installed(PREVIOUS)
+        node.modules = installed(release_of("0.8.0"))
     return cluster
 
 

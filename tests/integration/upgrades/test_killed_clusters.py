@@ -9,19 +9,21 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.levels import OLDEST_LEVEL
-from tests.integration.support.released import RELEASES, Release, check_replicas_agree
+from tests.integration.support.released import RELEASES, check_replicas_agree
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_killed_clusters import acknowledged_items, new_cluster
 from tests.kit.cluster import eventually, run_program
 from tests.kit.fork_server import SERVER
+from tests.kit.tiers import rotated_after
 
-OLD_RELEASES = [release for release in RELEASES if release.level < OLDEST_LEVEL]
+NEWEST_OF_LEVEL = {release.level: release.version for release in RELEASES}
+NAMES = [*NEWEST_OF_LEVEL.values(), "0.9.0-level-8"]
 
-pytestmark = pytest.mark.parametrize("release", OLD_RELEASES, ids=lambda release: release.version)
+pytestmark = pytest.mark.parametrize("name", rotated_after(3, NAMES[::-1]))
 
 
-async def test_killed_cluster_keeps_its_writes(release: Release, tmp_path: Path) -> None:
-    written = unpack_file(f"killed-{release.version}", tmp_path)
+async def test_killed_cluster_keeps_its_writes(name: str, tmp_path: Path) -> None:
+    written = unpack_file(f"killed-{name}", tmp_path)
     assert len(written) > 30
     cluster = new_cluster(tmp_path)
     try:
@@ -30,7 +32,7 @@ async def test_killed_cluster_keeps_its_writes(release: Release, tmp_path: Path)
             assert await acknowledged_items(kv) == written
 
             async def is_raised() -> bool:
-                return (await kv.membership()).level == OLDEST_LEVEL
+                return (await kv.membership()).level >= OLDEST_LEVEL
 
             await eventually(is_raised, "the nodes have raised the level")
         await check_replicas_agree(cluster)
@@ -40,9 +42,9 @@ async def test_killed_cluster_keeps_its_writes(release: Release, tmp_path: Path)
 
 
 async def test_one_node_of_a_killed_cluster_is_recovered_with_its_writes(
-    release: Release, tmp_path: Path
+    name: str, tmp_path: Path
 ) -> None:
-    written = unpack_file(f"killed-{release.version}", tmp_path)
+    written = unpack_file(f"killed-{name}", tmp_path)
     cluster = new_cluster(tmp_path)
     survivor = cluster.nodes[1]  # it has no checkpoint, so all its writes are only in its log
     data = str(survivor.data)

@@ -1,6 +1,8 @@
 """Write ``released_data/killed-VERSION.tar.xz``: three nodes of a release that were killed.
 
-    python -m tests.integration.upgrades.write_killed_clusters 0.2.0
+    python -m tests.integration.upgrades.write_killed_clusters VERSION [LEVEL]
+
+LEVEL holds the cluster below the release's feature level, and adds ``-level-LEVEL`` to the name.
 
 The nodes have different checkpoints and different ends of their logs. Each must therefore apply a
 different part of the log when it starts again. ``test_killed_clusters.py`` opens the archives.
@@ -16,7 +18,9 @@ import zlib
 from pathlib import Path
 
 from kvorum import AsyncClient, DeleteRange, KvorumError, Transaction
-from tests.integration.support.released import RELEASES, Release, installed, raise_level
+from kvorum._operations import RecipeKey
+from kvorum_proto.wire.queue_keys import STEM, digits_of
+from tests.integration.support.released import Release, installed, raise_level, release_of
 from tests.integration.upgrades.write_released_data import ARCHIVES, MONTH_SECONDS
 from tests.kit.cluster import Cluster
 
@@ -30,14 +34,16 @@ def new_cluster(directory: Path) -> Cluster:
 
 async def acknowledged_items(kv: AsyncClient) -> dict[str, list[int]]:
     """Return the checksum, version, revision and lease of each key, in a form that JSON keeps."""
+    items = [item async for item in kv.scan()]
+    items += [item async for item in kv.scan(prefix=RecipeKey(STEM))]
     return {
         item.key.decode(): [zlib.crc32(item.value), item.version, item.mod_revision, item.lease]
-        async for item in kv.scan()
+        for item in items
         if not item.key.startswith(UNACKNOWLEDGED)
     }
 
 
-async def _run_commands(kv: AsyncClient, name: str) -> None:
+async def _run_commands(kv: AsyncClient, name: str, level: int) -> None:
     """Run commands whose results or rows depend on the feature level."""
     for number in range(12):
         await kv.put(f"expiring/{name}/{number}", "later", ttl=MONTH_SECONDS)
@@ -51,17 +57,28 @@ async def _run_commands(kv: AsyncClient, name: str) -> None:
     async def write_accounts(txn: Transaction) -> None:
         for number in range(4):
             txn.put(f"account/{number}", name)
+            if level >= 8:
+                txn.increment(f"total/{number}")  # level 9 records the addend
 
     await kv.run_transaction(write_accounts)
+    queue = kv.queue(name)
+    if level == 8:  # level 9 rejects a claim in a paused queue
+        await kv.put(queue._keys.paused, "")
+        await kv.put(queue._keys.held + digits_of(1), "")
+    elif level > 8:
+        await queue.put_many(["finished", "unblocked", "blocked"], group="g")
+        await queue.put("delayed", key="k", delay=MONTH_SECONDS)
+        async with queue.take(), kv.lock(name):
+            await kv.put_many({f"fenced/{number}": name for number in range(4)})
 
 
-async def _run_and_kill(cluster: Cluster) -> dict[str, list[int]]:
+async def _run_and_kill(cluster: Cluster, level: int) -> dict[str, list[int]]:
     """Kill the nodes one after another between writes, and return the acknowledged items."""
     first, second, third = cluster.nodes
     async with cluster.client() as kv, cluster.client() as idle:
-        await _run_commands(kv, "early")
+        await _run_commands(kv, "early", level)
         third.kill()
-        await _run_commands(kv, "later")
+        await _run_commands(kv, "later", level)
         with contextlib.suppress(KvorumError):  # the session keeps this error, with its old text
             await idle.increment("large/0")
         for number in range(60):  # until the first node's checkpoint includes the error
@@ -75,20 +92,22 @@ async def _run_and_kill(cluster: Cluster) -> dict[str, list[int]]:
     return items
 
 
-async def _write(release: Release, directory: Path) -> None:
+async def _write(release: Release, level: int, directory: Path) -> None:
     cluster = new_cluster(directory)
+    held = ["--initial-level", str(level)] if level < release.level else []
     try:
         for node, entries in zip(cluster.nodes, CHECKPOINT_ENTRIES, strict=True):
             node.modules = installed(release)
-            node.start("--checkpoint-entries", str(entries))
+            node.start("--checkpoint-entries", str(entries), *held)
         await cluster.ready()
-        if release.level > 1:
-            await raise_level(cluster, release.level)
-        items = await _run_and_kill(cluster)
+        if level > 1:
+            await raise_level(cluster, level)
+        items = await _run_and_kill(cluster, level)
     finally:
         cluster.end()
     (directory / "contents.json").write_text(json.dumps(items))
-    with tarfile.open(ARCHIVES / f"killed-{release.version}.tar.xz", "w:xz") as archive:
+    name = f"killed-{release.version}" + (f"-level-{level}" if held else "")
+    with tarfile.open(ARCHIVES / f"{name}.tar.xz", "w:xz") as archive:
         archive.add(directory / "contents.json", "contents.json")
         for node in cluster.nodes:
             (node.data / "state" / "LOG").unlink()  # it describes the writing machine
@@ -96,6 +115,7 @@ async def _write(release: Release, directory: Path) -> None:
 
 
 if __name__ == "__main__":
-    (chosen,) = (release for release in RELEASES if release.version == sys.argv[1])
+    chosen = release_of(sys.argv[1])
+    chosen_level = int(sys.argv[2]) if sys.argv[2:] else chosen.level
     with tempfile.TemporaryDirectory() as scratch:
-        asyncio.run(_write(chosen, Path(scratch)))
+        asyncio.run(_write(chosen, chosen_level, Path(scratch)))

@@ -15,7 +15,7 @@ import tempfile
 from pathlib import Path
 
 from kvorum import AsyncClient, Transaction
-from tests.integration.support.released import RELEASES, Release, installed, raise_level
+from tests.integration.support.released import Release, installed, raise_level, release_of
 from tests.kit.cluster import Cluster, python_path
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
@@ -95,6 +95,6 @@ async def _write(release: Release, directory: Path) -> None:
 
 
 if __name__ == "__main__":
-    (chosen,) = (release for release in RELEASES if release.version == sys.argv[1])
+    chosen = release_of(sys.argv[1])
     with tempfile.TemporaryDirectory() as scratch:
         asyncio.run(_write(chosen, Path(scratch)))

@@ -16,7 +16,7 @@ from pathlib import Path
 import kvorum
 from kvorum._archive.lookup import time_text
 from tests.integration.support.archive import Site, now_us
-from tests.integration.support.released import RELEASES, Release, installed
+from tests.integration.support.released import Release, installed, release_of
 from tests.integration.upgrades.write_released_data import ARCHIVES, MONTH_SECONDS, contents
 from tests.kit.cluster import Cluster, python_path
 from tests.kit.guarded import PASSWORD
@@ -62,7 +62,7 @@ async def _write(release: Release, directory: Path) -> None:
 
 
 if __name__ == "__main__":
-    (chosen,) = (release for release in RELEASES if release.version == sys.argv[1])
+    chosen = release_of(sys.argv[1])
     if kvorum.__version__ != chosen.version:
         # This process writes the archive, so it must import the release's client library.
         environment = os.environ | {"PYTHONPATH": python_path(installed(chosen))}

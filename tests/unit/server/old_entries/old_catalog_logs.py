@@ -1,10 +1,7 @@
-"""Seeded random logs of catalogs up to ``OLDEST_LEVEL``, and digests of their results and rows.
+"""Seeded random logs of old catalogs, and digests of their results and rows.
 
-``old_catalog_logs.txt`` has the digests of release 0.8.0. This module imports nothing that the
-release lacks, so that it can record them again:
-
-    PYTHONPATH=build/releases/84c441a51e466ad34d357f0d2f82b4928e9d571a:. \\
-        .venv/bin/python -m tests.unit.server.old_entries.old_catalog_logs
+Earlier releases have recorded the digests (see ``write_recorded``), so this
+module imports nothing that they lack.
 """
 
 import hashlib
@@ -12,7 +9,6 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-import kvorum
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
@@ -21,15 +17,15 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
 from tests.kit.memory_engine import MemoryEngine
 
-RECORDED = Path(__file__).with_suffix(".txt")
-SEEDS = 400
+RECORDED = Path(__file__).with_name("recorded_catalogs.json")
+SEEDS = {8: 400, 9: 80}
+"""The number of logs, by the highest level that they reach."""
 ENTRIES = 100
-HIGHEST_LEVEL = 8
 SPACE = 1
 USERS = ("ann", "bob", "cat", "a:b")
 
 
-def random_bootstrap(random: Random) -> Bootstrap:
+def random_bootstrap(random: Random, highest: int) -> Bootstrap:
     nodes = random.choice((1, 3, 5, 6, 7, 7, 8))
     bootstrap = Bootstrap(
         members=[
@@ -38,7 +34,7 @@ def random_bootstrap(random: Random) -> Bootstrap:
         ],
         partitions=random.choice((1, 1, 1, 3)),
         replicas=min(nodes, random.choice((3, 7))),
-        level=random.randint(0, HIGHEST_LEVEL),
+        level=random.randint(0 if highest == 8 else 8, highest),
     )
     if random.random() < 0.3:  # a restored cluster
         user = wire.User(name="ann", number=1, password_version=random.randint(1, 2 * ENTRIES))
@@ -46,7 +42,7 @@ def random_bootstrap(random: Random) -> Bootstrap:
     return bootstrap
 
 
-def member_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submission]:
+def member_commands(random: Random, catalog: CatalogMachine, highest: int) -> list[wire.Submission]:
     roster = catalog.roster
     member = random.choice(catalog.members())
     learners = [one for one in catalog.members() if one.learner]
@@ -56,7 +52,7 @@ def member_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submis
     join = wire.JoinMember(
         identity=random.randrange(100, 1 << 32),
         name=expected,
-        supported_level=random.choice((catalog.level - 1, catalog.level, HIGHEST_LEVEL)),
+        supported_level=random.choice((catalog.level - 1, catalog.level, highest)),
     )
     name = random.choice((replaced, new))
     commands = [
@@ -72,7 +68,9 @@ def member_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submis
     return [wire.Submission(**command)]
 
 
-def placement_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submission]:
+def placement_commands(
+    random: Random, catalog: CatalogMachine, highest: int
+) -> list[wire.Submission]:
     placement = catalog.placement(random.choice(sorted(catalog.roster.placements)))
     if catalog.roster.is_spread and random.random() < 0.3:
         seats = [wire.Seat(identity=one.identity, voter=True) for one in catalog.roster.eligible()]
@@ -92,8 +90,8 @@ def placement_commands(random: Random, catalog: CatalogMachine) -> list[wire.Sub
     return [wire.Submission(report_group={"report": report})]
 
 
-def level_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submission]:
-    level = min(HIGHEST_LEVEL, catalog.level + random.choice((-1, 1, 1, 2, 7)))
+def level_commands(random: Random, catalog: CatalogMachine, highest: int) -> list[wire.Submission]:
+    level = min(highest, catalog.level + random.choice((-1, 1, 1, 2, 7)))
     described = [
         wire.SetMember(
             identity=one.identity, name=one.name, address=one.address, supported_level=level
@@ -105,7 +103,7 @@ def level_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submiss
     return [*commands, wire.Submission(raise_level={"level": level})]
 
 
-def user_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submission]:
+def user_commands(random: Random, catalog: CatalogMachine, highest: int) -> list[wire.Submission]:
     user = random.choice(USERS)
     commands = [
         {"add_user": {"name": user}},
@@ -121,7 +119,7 @@ def user_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submissi
     return [wire.Submission(**command) for command in random.sample(commands, 2)]
 
 
-def other_commands(random: Random, catalog: CatalogMachine) -> list[wire.Submission]:
+def other_commands(random: Random, catalog: CatalogMachine, highest: int) -> list[wire.Submission]:
     now = catalog.status().log_time
     archive = wire.RecordArchive(
         time_us=random.choice((0, now, now)),
@@ -148,12 +146,13 @@ WEIGHTS = (50, 10, 20, 15, 2)
 
 def digest_of(
     seed: int,
+    highest: int,
     class_of: Callable[[int, Overlay, Bootstrap], type[CatalogMachine]],
     restart_every: int = ENTRIES,
 ) -> str:
     """Apply the log of `seed`, and digest each entry's results and rows, without error texts."""
     random = Random(seed)
-    bootstrap = random_bootstrap(random)
+    bootstrap = random_bootstrap(random, highest)
     engine = MemoryEngine()
     overlay = Overlay(engine)
     digest = hashlib.blake2b(digest_size=8)
@@ -163,7 +162,7 @@ def digest_of(
                 space=SPACE, overlay=overlay, config=Config(), bootstrap=bootstrap
             )
         (kind,) = random.choices(KINDS, WEIGHTS)
-        payload = wire.CommandBatch(submissions=kind(random, catalog)).SerializeToString()
+        payload = wire.CommandBatch(submissions=kind(random, catalog, highest)).SerializeToString()
         entry = Entry(index, 1, EntryKind.COMMANDS, index * 7000, catalog.level, payload)
         codes = [wire.Result.FromString(result).error.code for result in catalog.apply(entry)]
         overlay.flush()
@@ -172,7 +171,6 @@ def digest_of(
     return digest.hexdigest()
 
 
-if __name__ == "__main__":
-    assert kvorum.__version__ == "0.8.0", kvorum.__file__
-    digests = (digest_of(seed, lambda *_: CatalogMachine) for seed in range(SEEDS))
-    RECORDED.write_text("".join(f"{digest}\n" for digest in digests))
+def digests_of_release(highest: int) -> list[str]:
+    """Return the digests of a release whose highest level is `highest`."""
+    return [digest_of(seed, highest, lambda *_: CatalogMachine) for seed in range(SEEDS[highest])]

@@ -23,6 +23,8 @@ RECORDED = Path(__file__).with_name("recorded.json")
 SEEDS = 100
 ENTRIES = 120
 MIB = 1 << 20
+UNCOUNTED_TEXT = b"\xf8\x7f\x01"
+"""Marks a request's error from level 9 on. Release 0.8.0 lacks this constant."""
 
 
 class Partition:
@@ -35,7 +37,6 @@ class Partition:
         self.index = self.stamp = 0
         self.digests: list[str] = []
         self._results_digest = 0
-        self._has_old_entries = False
 
     def run(self, entry: Entry) -> list[bytes]:
         results = self.machine.apply(entry)
@@ -43,19 +44,16 @@ class Partition:
             self.machine.continue_entry()
         return results
 
-    def apply(self, level: int, commands: list[dict]) -> list[Result]:
-        """Apply an entry with `commands`, or the no-op of a new leader if there are none."""
+    def apply(self, level: int, commands: list[dict], prefix: bytes = b"") -> list[Result]:
+        """Apply an entry with `prefix` and `commands`, or a leader's no-op if there are none."""
         self.index += 1
         payload = CommandBatch(submissions=[Submission(**one) for one in commands])
         time = ENTRY_TIME.pack(TIME_TAG, 10**15 + 1000 * self.stamp) if level >= 6 else b""
         kind = EntryKind.COMMANDS if commands else EntryKind.NO_OP
-        encoded = time + payload.SerializeToString() if commands else b""
+        encoded = time + prefix + payload.SerializeToString() if commands else b""
         results = self.run(Entry(self.index, 1, kind, self.stamp, level, encoded))
-        self._has_old_entries |= bool(commands) and level < 8
         for result in results:
-            # While release 0.8 is a member, replicas compare the text of errors at its level.
-            compared = _without_text(result) if self._has_old_entries else result
-            self._results_digest = zlib.crc32(compared, self._results_digest)
+            self._results_digest = zlib.crc32(_without_text(result), self._results_digest)
         return [Result.FromString(result) for result in results]
 
     def find(self, key: bytes) -> Item:
@@ -84,7 +82,10 @@ def _comparable(key: bytes, row: bytes) -> bytes:
     """Return `row` without the text of errors, and without any size that includes such text."""
     table = key[PREFIX_BYTES - 1]
     if table == Table.REQUEST:
-        return row[:16] + _without_text(row[16:]) if len(key) > PREFIX_BYTES else b""
+        if len(key) == PREFIX_BYTES:
+            return b""
+        start = 19 if row.startswith(UNCOUNTED_TEXT, 16) else 16
+        return row[:start] + _without_text(row[start:])
     if table != Table.SESSION:
         return row
     kept, rest = row[: SESSION_ROW.size], row[SESSION_ROW.size :]

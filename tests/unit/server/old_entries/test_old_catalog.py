@@ -1,5 +1,7 @@
 """Catalogs below ``OLDEST_LEVEL``: the results of their logs, and how nodes raise them."""
 
+import json
+
 import pytest
 
 from kvorum_proto import command_pb2 as wire
@@ -26,12 +28,14 @@ PARTS = 8
 
 @pytest.mark.parametrize("part", range(PARTS))
 @pytest.mark.parametrize("restart_every", [ENTRIES, 7], ids=["running", "restarted"])
-def test_random_logs_give_the_results_and_rows_of_release_0_8(
-    part: int, restart_every: int
+@pytest.mark.parametrize("highest", SEEDS)
+def test_random_logs_give_the_recorded_results_and_rows(
+    part: int, restart_every: int, highest: int
 ) -> None:
-    recorded = RECORDED.read_text().split()
-    for seed in range(part, SEEDS, PARTS):
-        assert digest_of(seed, catalog_class, restart_every) == recorded[seed], f"seed {seed}"
+    recorded = json.loads(RECORDED.read_text())[str(highest)]
+    for seed in range(part, SEEDS[highest], PARTS):
+        digest = digest_of(seed, highest, catalog_class, restart_every)
+        assert digest == recorded[seed], f"seed {seed}"
 
 
 def old_record(level: int, nodes: int = 3) -> Bootstrap:

@@ -1,4 +1,4 @@
-"""Old logs produce the results and rows that release 0.8.0 recorded, except for error messages."""
+"""Old logs produce the results and rows that earlier releases recorded, except for error texts."""
 
 import json
 from random import Random
@@ -8,8 +8,10 @@ import pytest
 from kvorum_server.config.options import Config
 from kvorum_server.old_entries.partition import load_partition, needs_other_machine
 from kvorum_server.types import Entry
-from tests.unit.server.old_entries.old_logs import LOGS, RECORDED, Partition
+from tests.unit.server.old_entries import old_logs, queue_logs
+from tests.unit.server.old_entries.old_logs import RECORDED, Partition
 
+LOGS = old_logs.LOGS | queue_logs.LOGS
 DIGESTS = json.loads(RECORDED.read_text())
 
 
