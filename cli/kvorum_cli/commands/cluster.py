@@ -329,7 +329,7 @@ cluster.add_command(renew)
     cls=Command,
     examples="""
     kvorum cluster level
-    kvorum cluster level 9
+    kvorum cluster level 10
     """,
 )
 @click.argument("level", type=Number(1), required=False)

@@ -39,8 +39,7 @@ async def raise_level(client: AsyncClient, nodes: Sequence[NodeStatus]) -> None:
                     break
                 await asyncio.sleep(POLL_SECONDS)
     write_note(
-        f"cannot raise the feature level: {reason}; writes under a lock fail until you run "
-        f"'kvorum cluster level {FEATURE_LEVEL}'"
+        f"cannot raise the feature level: {reason}; run 'kvorum cluster level {FEATURE_LEVEL}'"
     )
 
 

@@ -205,7 +205,7 @@ class Merge:
         earliest = log_times[saved.group]
         ms_until_end = (self.target.time_us - self.time_us) // 1000
         saved.log_time = max(earliest, end.log_time - ms_until_end)
-        # At level 8, session ids follow log indexes, so a restore must skip those that were used.
+        # Below level 9, session ids follow log indexes, so a restore must skip the used ones.
         # Segments do not record the index, so estimate one entry for each revision.
         through = self._source.groups[saved.group - 1].through
         saved.index += max(0, through - saved.revision)

@@ -132,8 +132,8 @@ class BackupMethods(KeyValue):
                 the backup is complete, and only its owner can read it.
             final: Freeze the cluster first, so that the backup has every write that the cluster
                 ever acknowledges. Writes raise `ClusterFrozen` until `resume_writes` is called. If
-                the backup fails before its file is complete, it ends its own freeze. Requires
-                feature level 9, and the capability `members` in addition to `backup`.
+                the backup fails before its file is complete, it ends its own freeze. Requires the
+                capability `members` in addition to `backup`.
             source: The name of the node to read from, such as a follower. A partition is read from
                 its leader if `source` is omitted or has no replica of that partition.
             without: The numbers (`Partition.group`) of permanently lost partitions. These
@@ -151,8 +151,8 @@ class BackupMethods(KeyValue):
             Busy: Concurrent backups would read more than `backup_streams_max` partitions from a
                 node.
             InvalidRequest: `source` is not a node, or `without` names a partition that does not
-                exist or is not lost. With `final`: `without` is given, the feature level is too
-                low, or writes were resumed during the backup.
+                exist or is not lost. With `final`: `without` is given, or writes were resumed
+                during the backup.
             OSError: The file cannot be written.
 
         Example::

@@ -4,7 +4,6 @@ A group is frozen while its epoch is odd, and a `Freeze` command can only raise 
 final backup chooses its own epoch, so it can detect a resume, and cannot end a later freeze.
 """
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 
@@ -13,13 +12,10 @@ from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import InvalidRequest, KvorumError, Unavailable, UnknownOutcome
 from kvorum._io.caller import Caller, first_error
 from kvorum._io.logger import LOGGER
-from kvorum._kv.levels import require_level
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.command_pb2 import CommandBatch, Freeze, FreezeResult, Query, Submission
-from kvorum_proto.levels import FREEZE_LEVEL
 
 FREEZE: Decoder[FreezeResult] = Decoder("freeze", lambda result: result.freeze)
-LEVEL: Decoder[int] = Decoder("members", lambda result: result.members.level)
 
 RANDOM_BITS = 32
 """The low bits of an epoch, which distinguish concurrent freezes. The other bits are a counter."""
@@ -71,8 +67,6 @@ class FinalBackup:
         """Fails without a change if a group is unavailable or the user lacks a permission."""
         caller = self._caller
         table = await caller.table("backup", self._timeout)
-        deadline = asyncio.get_running_loop().time() + self._timeout
-        await require_level(caller, FREEZE_LEVEL, "a final backup", table.groups[0], deadline)
         await self._read_header()
         self._groups = [CATALOG_GROUP, *table.groups]
         results = await _raise_epoch(caller, self._groups, 0, self._timeout)
@@ -111,9 +105,6 @@ class FinalBackup:
 async def resume(caller: Caller, timeout: float) -> bool:
     """End any freeze, and return whether a group was frozen."""
     table = await caller.table("resume_writes", timeout)
-    route = caller.dispatcher.route(CATALOG_GROUP)
-    if (await caller.query(route, Query(members={}), LEVEL, timeout)) < FREEZE_LEVEL:
-        return False
     # Only the catalog is asked first, so that a lost partition does not keep the others frozen.
     (catalog,) = await _raise_epoch(caller, [CATALOG_GROUP], 0, timeout)
     highest = catalog.previous_epoch

@@ -758,11 +758,11 @@ class Dispatcher:
 
 
 def _works_at_any_level(call: Request) -> bool:
-    """Return whether `call` is a request to the catalog or a plain read. An operator needs those to
-    back up and upgrade an old cluster.
+    """Return whether `call` is a plain read, or a request to the catalog other than a freeze. An
+    operator needs those to back up and upgrade an old cluster.
     """
     is_plain_read = isinstance(call, QueryCall) and call.request in ("get", "range")
-    return is_plain_read or call.route.group == CATALOG_GROUP
+    return is_plain_read or (call.route.group == CATALOG_GROUP and call.request != "freeze")
 
 
 def _hides_outcome(call: Request, error: wire.Error) -> bool:

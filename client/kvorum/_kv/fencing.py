@@ -12,9 +12,7 @@ from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError
 from kvorum._io.caller import Caller
 from kvorum._kv.enclosing import Block, State, enclosing_blocks
 from kvorum._kv.fence import Fence, Holding, check_cluster, fences_of
-from kvorum._kv.levels import require_level
 from kvorum_proto.command_pb2 import FENCE_LOST
-from kvorum_proto.levels import FENCES_LEVEL
 from kvorum_proto.wire.rules import FENCE
 
 LOCK_SECONDS = 1.0
@@ -79,11 +77,6 @@ class Fencing:
                 "the key and the lock are in different partitions, so this write needs a client "
                 f"without sessions=False; alternatively, give both a common {{tag}}{self._remedy}"
             )
-
-    async def require_level(self, caller: Caller, group: int, deadline: float) -> None:
-        """Raise `InvalidRequest` unless all nodes check fences. Those of release 0.8 do not."""
-        action = "a write in the block of a lock" if self.blocks else "a write with holding"
-        await require_level(caller, FENCES_LEVEL, action, group, deadline, self._remedy)
 
     async def outlast(self, caller: Caller, error: KvorumError, deadline: float) -> None:
         """Return if a release has caused `error`, so that the write must be resent without that

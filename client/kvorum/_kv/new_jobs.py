@@ -1,16 +1,13 @@
 """The options of new jobs, and the interface through which a transaction adds one."""
 
-import asyncio
 from typing import Protocol, runtime_checkable
 
 from kvorum._errors import InvalidRequest, LimitExceeded
 from kvorum._io.caller import Caller
-from kvorum._kv.levels import require_level
 from kvorum._operations import as_bytes, as_delay_ms
 from kvorum._types import Bytes, Duration
-from kvorum_proto.command_pb2 import JobOptions, Put
-from kvorum_proto.levels import QUEUES_LEVEL
-from kvorum_proto.wire.queue_keys import LINE, NAME_BYTES_MAX, PAYLOAD
+from kvorum_proto.command_pb2 import JobOptions
+from kvorum_proto.wire.queue_keys import NAME_BYTES_MAX
 
 
 @runtime_checkable
@@ -44,22 +41,3 @@ def _as_name(name: Bytes, parameter: str) -> bytes:
             "of it"
         )
     return encoded
-
-
-async def node_adds_jobs(caller: Caller, options: JobOptions, group: int, seconds: float) -> bool:
-    """Return False if a plain job must be added with `plain_puts`, because the level is 8."""
-    if caller.dispatcher.directory.level >= QUEUES_LEVEL:
-        return True
-    if not options.ByteSize():
-        return False
-    deadline = asyncio.get_running_loop().time() + seconds
-    await require_level(caller, QUEUES_LEVEL, "a job with a delay, group or key", group, deadline)
-    return True
-
-
-def plain_puts(queue: bytes, value: bytes) -> list[Put]:
-    """Return the puts that add a job without options. Their common suffix becomes its id."""
-    return [
-        Put(key=queue + PAYLOAD, value=value, sequential=True),
-        Put(key=queue + LINE, sequential=True, shares_suffix=True),
-    ]

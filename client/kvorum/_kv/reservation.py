@@ -18,7 +18,6 @@ from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX
 from kvorum_proto.command_pb2 import Operation, Query, TransactionPart
-from kvorum_proto.levels import SHARED_INCREMENTS_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES, WRITE_DELAY_MS_MAX
 from kvorum_proto.wire.txns import is_unbounded_increment
 
@@ -42,8 +41,7 @@ class Reservation:
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
         self._caller = caller
-        self._shares_increments = caller.dispatcher.directory.level >= SHARED_INCREMENTS_LEVEL
-        self._parts = _keys_only(parts, self._shares_increments)
+        self._parts = _keys_only(parts)
         self._requested: set[int] = set()
         self._granted: set[int] = set()
         self._created_at = asyncio.get_running_loop().time()
@@ -59,10 +57,10 @@ class Reservation:
         return age >= WRITE_DELAY_MS_MAX / 1000
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        return self._parts == _keys_only(parts, self._shares_increments)
+        return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        reads = _reads_of(_keys_only(parts, self._shares_increments))
+        reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)
 
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
@@ -156,9 +154,7 @@ def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
     return [read for part in parts.values() for read in (*part.reads, *part.scans)]
 
 
-def _keys_only(
-    parts: Mapping[int, TransactionPart], shares_increments: bool
-) -> dict[int, TransactionPart]:
+def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
     """Return a copy of `parts` without values and revisions, ordered by group."""
     stripped = {}
     for group, part in sorted(parts.items()):
@@ -172,7 +168,7 @@ def _keys_only(
         # Shared appends to a queue do not conflict, and a reservation would block all the others.
         writes = [one for one in part.writes if not (part.shares_appends and one.put.sequential)]
         for write in sorted(writes, key=_key_of):
-            if shares_increments and is_unbounded_increment(write):
+            if is_unbounded_increment(write):
                 keys.writes.add().increment.key = _key_of(write)
             else:
                 keys.writes.add().delete.key = _key_of(write)  # any exclusive write would do

@@ -1,31 +1,14 @@
-"""The sequential puts with which a transaction appends jobs to queues."""
+"""Wait for the jobs that a committed transaction appends to queues."""
 
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 
 from kvorum._core.results import RECOVERED
-from kvorum._core.routing import RoutingTable
 from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
 from kvorum._io.loop_thread import close_as_error
-from kvorum._kv.new_jobs import node_adds_jobs, plain_puts
-from kvorum._transactions.parts import NewJob
-from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId
-from kvorum_proto.wire.queue_keys import PAYLOAD
-
-
-async def appends_of(
-    caller: Caller, table: RoutingTable, jobs: Iterable[NewJob], timeout: float
-) -> list[Put]:
-    """Return the puts that add `jobs`."""
-    puts = []
-    for queue, value, options in jobs:
-        if await node_adds_jobs(caller, options, table.group_of(queue), timeout):
-            puts.append(Put(key=queue + PAYLOAD, value=value, sequential=True, job=options))
-        else:
-            puts += plain_puts(queue, value)
-    return puts
+from kvorum_proto.command_pb2 import PENDING, CommandBatch, TransactionId
 
 
 async def until_appended(

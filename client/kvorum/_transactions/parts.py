@@ -33,6 +33,7 @@ from kvorum._types import Duration, Item
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import JobOptions, TransactionPart
 from kvorum_proto.wire.bounds import out_of_bounds
+from kvorum_proto.wire.queue_keys import PAYLOAD
 
 
 class NewJob(NamedTuple):
@@ -290,13 +291,8 @@ class Parts:
 
     # --- Committing ---
 
-    def by_group(
-        self, table: RoutingTable, appends: Iterable[wire.Put] = ()
-    ) -> dict[int, TransactionPart]:
-        """Return the transaction's reads and writes for each group, ordered by group.
-
-        `appends` has the puts that add `jobs`.
-        """
+    def by_group(self, table: RoutingTable) -> dict[int, TransactionPart]:
+        """Return the transaction's reads and writes for each group, ordered by group."""
         parts: dict[int, TransactionPart] = {}
 
         def part_of(group: int) -> TransactionPart:
@@ -326,8 +322,9 @@ class Parts:
                 operation.put.ignore_lease = True
             elif ttl := _first_ttl(write):
                 operation.increment.ttl_ms = as_ttl_ms(ttl)
-        for put in appends:
-            part = part_of(table.group_of(put.key))
+        for queue, value, options in self.jobs:
+            part = part_of(table.group_of(queue))
+            put = wire.Put(key=queue + PAYLOAD, value=value, sequential=True, job=options)
             part.writes.add(put=put)
             part.shares_appends = True
         return dict(sorted(parts.items()))

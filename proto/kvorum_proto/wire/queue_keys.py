@@ -8,10 +8,6 @@ later/<due>/<job>     Orders the delayed jobs by their due time.
 failed/<job>          The job has reached `deliveries_max`. Stores its last failure.
 payload/<job>         Stores the job's value.
 deliveries/<job>      Stores the job's delivery count.
-line/consumer/<id>    A consumer of release 0.8 is waiting for a job.
-
-From feature level 9 on:
-
 options/<job>         Stores the job's group and key as `JobOptions`, if it has either.
 group/<size><g><job>  The job belongs to the group g.
 halted/<job>          The job has failed, and so halts its group.
@@ -22,7 +18,7 @@ Each job has a payload and one *state key*: `line/job/`, `line_delayed/` or `fai
 of a corrupt state can lose any key, so one key of a job does not imply that the others exist.
 
 A job behind the first of its group is *blocked*. It has the due time `NEVER` and no key under
-`later/`, so no claim reads it, and release 0.8 counts it as delayed.
+`later/`, so no claim reads it.
 
 Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
 """
@@ -41,7 +37,6 @@ LATER: Final = b"later/"
 FAILED: Final = b"failed/"
 PAYLOAD: Final = b"payload/"
 DELIVERIES: Final = b"deliveries/"
-CONSUMER: Final = b"line/consumer/"
 OPTIONS: Final = b"options/"
 GROUP: Final = b"group/"
 HALTED: Final = b"halted/"

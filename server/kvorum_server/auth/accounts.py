@@ -23,7 +23,6 @@ from kvorum_proto.command_pb2 import (
     Submission,
     User,
 )
-from kvorum_proto.levels import COLON_NAMES_LEVEL, FEATURE_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import TO_THE_END
@@ -124,17 +123,17 @@ class AccountTable:
 
     # --- Commands ---
 
-    def change(self, submission: Submission, index: int, *, level: int = FEATURE_LEVEL) -> None:
-        """Apply an account command from the log entry at `index`, at the feature level `level`."""
+    def change(self, submission: Submission, index: int) -> None:
+        """Apply an account command from the log entry at `index`."""
         match submission.WhichOneof("command"):
             case "add_user":
-                self._add_user(submission.add_user, index, level)
+                self._add_user(submission.add_user, index)
             case "set_password":
                 self._set_password(submission.set_password, index)
             case "remove_user":
                 self._remove_user(submission.remove_user)
             case "add_role":
-                self._add_role(submission.add_role.name, level)
+                self._add_role(submission.add_role.name)
             case "remove_role":
                 self._remove_role(submission.remove_role.name)
             case "change_role":
@@ -153,13 +152,13 @@ class AccountTable:
                 raise AssertionError(f"{arm} is not an account command")
         self.state = _changed(self.state, version=index)
 
-    def _add_user(self, command: AddUser, index: int, level: int) -> None:
+    def _add_user(self, command: AddUser, index: int) -> None:
         known = self.users.get(command.name)
         if known is not None:
             if known.password == command.password and set(known.roles) == set(command.roles):
                 return  # the command is a retry
             raise CatalogRejection(f"user {command.name!r} already exists")
-        check_name("user", command.name, level)
+        check_name("user", command.name)
         if len(self.users) >= USERS_MAX:
             raise CatalogRejection(f"there are {USERS_MAX} users already; remove one first")
         for role in command.roles:
@@ -202,10 +201,10 @@ class AccountTable:
         user.password_version = max(index, user.password_version + 1)
         self.users = {**self.users, user.name: user}
 
-    def _add_role(self, name: str, level: int) -> None:
+    def _add_role(self, name: str) -> None:
         if name in self.roles:
             return  # the command may be a retry
-        check_name("role", name, level)
+        check_name("role", name)
         if len(self.roles) >= ROLES_MAX:
             raise CatalogRejection(f"there are {ROLES_MAX} roles already; remove one first")
         self.roles = {**self.roles, name: Role(name=name)}
@@ -308,18 +307,17 @@ def initial_accounts(administrator: str) -> BackupUsers:
     return BackupUsers(enabled=True, users=[user], roles=[role], last_number=user.number)
 
 
-def check_name(kind: str, name: str, level: int) -> None:
+def check_name(kind: str, name: str) -> None:
     """Raise CatalogRejection unless a user or role name is safe in a certificate, an HTTP header
     and a log line.
 
-    >>> check_name("user", "system:ann@example.org", COLON_NAMES_LEVEL)
+    >>> check_name("user", "system:ann@example.org")
     """
-    colons = "" if level >= COLON_NAMES_LEVEL else "colons or "
     fits = 0 < len(name.encode()) <= NAME_BYTES_MAX
-    if not fits or not name.isprintable() or name.strip() != name or (colons and ":" in name):
+    if not fits or not name.isprintable() or name.strip() != name:
         raise CatalogRejection(
             f"{name!r} is not a valid {kind} name: use 1 to {NAME_BYTES_MAX} bytes of printable "
-            f"characters, without {colons}leading or trailing spaces"
+            "characters, without leading or trailing spaces"
         )
 
 

@@ -143,12 +143,7 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
         case "history":
             return _read(permissions, query.history.key, query.history.range_end)
         case "time":
-            key, end = query.time.key, query.time.range_end
-            # A producer of release 0.8 needs the current time for a delayed job, and may have only
-            # write access.
-            if not query.time.time_us and permissions.may_write(key, end):
-                return None
-            return _read(permissions, key, end)
+            return _read(permissions, query.time.key, query.time.range_end)
         case "txn":
             return _check_txn(permissions, query.txn, lease_keys)
         case "validate":

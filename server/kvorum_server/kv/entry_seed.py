@@ -3,7 +3,6 @@
 import struct
 from typing import Final
 
-from kvorum_proto.levels import RANDOM_IDS_LEVEL
 from kvorum_server.kv.versions.timeline import ENTRY_TIME, TIME_TAG
 from kvorum_server.types import Entry, EntryKind
 
@@ -19,7 +18,7 @@ def seed_prefix(seed: int) -> bytes:
 def seed_of(entry: Entry) -> int:
     """Return the seed of `entry`, or 0 if it has none."""
     payload = entry.payload
-    if entry.level < RANDOM_IDS_LEVEL or entry.kind is not EntryKind.COMMANDS or not payload:
+    if entry.kind is not EntryKind.COMMANDS or not payload:
         return 0
     start = ENTRY_TIME.size if payload[0] == TIME_TAG else 0
     if len(payload) < start + ENTRY_SEED.size or payload[start] != SEED_TAG:

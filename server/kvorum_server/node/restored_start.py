@@ -8,8 +8,7 @@ never serves while one of its members still takes part in the old cluster.
 import asyncio
 from contextlib import closing
 
-from kvorum_proto.levels import FEATURE_LEVEL
-from kvorum_proto.peer_pb2 import InitialMember, PeerFrame, PeerHello, PendingRestore
+from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello, PendingRestore
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.initial_cluster import InitialCluster
@@ -77,7 +76,7 @@ async def _add_identities(
     async def is_ready(member: InitialMember) -> bool:
         try:
             hello = await _hello_of(member, config, dialler)
-            _check_empty(member, hello, bootstrap.initial_cluster_hash)
+            _check_empty(member, hello, bootstrap)
         except NotReady as error:
             if reasons.get(member.name) != str(error):
                 reasons[member.name] = str(error)
@@ -121,12 +120,12 @@ async def _hello_of(member: InitialMember, config: Config, dialler: NodeDialler)
     return hello
 
 
-def _check_empty(member: InitialMember, hello: PeerHello, initial_cluster_hash: bytes) -> None:
-    if hello.supported_level < FEATURE_LEVEL:
+def _check_empty(member: InitialMember, hello: PeerHello, bootstrap: Bootstrap) -> None:
+    if hello.supported_level < bootstrap.level:
         raise NotReady(f"{member.name} runs an older release; upgrade it, and reset it")
     if not hello.fresh:
         raise NotReady(
             f"{member.name} still has the data of cluster {hello.cluster_id.hex()}; {RESET_REMEDY}"
         )
-    if not hello.joining and hello.initial_cluster_hash != initial_cluster_hash:
+    if not hello.joining and hello.initial_cluster_hash != bootstrap.initial_cluster_hash:
         raise NotReady(f"{member.name} is set to create another cluster; {RESET_REMEDY}")

@@ -13,7 +13,6 @@ Every failure is a one-line ConfigError with a remedy. Checks that need another 
 from collections.abc import Mapping
 
 from kvorum_proto.agreement import write_quorum_problem
-from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.net.endpoints import is_literal, is_wildcard
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import check_name
@@ -51,7 +50,7 @@ def _check_initial_admin(config: Config) -> None:
             "tls_ca, without tls_plain"
         )
     try:
-        check_name("user", config.initial_admin, FEATURE_LEVEL)
+        check_name("user", config.initial_admin)
     except CatalogRejection as rejection:
         raise ConfigError(f"initial_admin: {rejection}") from None
 

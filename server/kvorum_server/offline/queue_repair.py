@@ -24,7 +24,6 @@ from kvorum_proto.wire.queue_keys import (
     LINE,
     NEVER,
     OPTIONS,
-    PAUSED,
     PAYLOAD,
     STEM,
     members_of,
@@ -119,12 +118,6 @@ def _as_first(keys: QueueKeys, job: bytes, *, is_delayed: bool) -> Changes:
         return {LATER + delayed[:DIGITS] + b"/" + job: b""}
     # The job may have failed. A halted group also shows in the metrics, unlike a stalled one.
     return {FAILED + job: POSITION_LOST, HALTED + job: b""}
-
-
-def is_of_queues_level(key: bytes) -> bool:
-    """Return whether `key` has its meaning only from the feature level of groups and pauses on."""
-    queue = queue_of(key)
-    return bool(queue) and key.startswith((OPTIONS, GROUP, PAUSED), len(queue))
 
 
 def repair_queues(engine: Engine, space: int, revision: int) -> None:

@@ -23,6 +23,7 @@ from kvorum_proto.levels import OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.placement.catalog import USER_COMMANDS, CatalogMachine, stored_level
 from kvorum_server.placement.roster import Roster
+from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import NodeId
 
@@ -33,6 +34,10 @@ BOOTSTRAP_LEVEL = 5
 MONOTONIC_VERSIONS_LEVEL = 5
 REPLICAS_LEVEL = 6
 REMOVED_NAMES_LEVEL = 7
+ARCHIVE_DETAILS_LEVEL = 8
+ROSTER_LEVEL = 8
+COLON_NAMES_LEVEL = 9
+LEAVING_UPDATES_LEVEL = 9
 
 GATES: dict[str | None, tuple[int, ErrorCode]] = {
     **dict.fromkeys(USER_COMMANDS, (USERS_LEVEL, INVALID_REQUEST)),
@@ -42,6 +47,11 @@ GATES: dict[str | None, tuple[int, ErrorCode]] = {
     "record_archive": (7, INVALID_REQUEST),
 }
 """The level that a command needs, and its error code at a lower level."""
+
+UNTIL_RAISED = (
+    "is unavailable until the cluster has raised its feature level after an upgrade; wait until "
+    "'kvorum member list' shows no leaving member"
+)
 
 RAISING = Error(
     code=BUSY,
@@ -108,21 +118,20 @@ class OldCatalog(CatalogMachine):
         kind = submission.WhichOneof("command")
         needed, code = GATES.get(kind, (INITIAL_LEVEL, MALFORMED))
         if self.level < needed and not submission.session:
-            return Error(
-                code=code,
-                message=f"{kind} is unavailable until the cluster has raised its feature level "
-                "after an upgrade; wait until 'kvorum member list' shows no leaving member",
-            )
+            return Error(code=code, message=f"{kind} {UNTIL_RAISED}")
         return super()._execute(submission, index, log_time)
 
     def _record_archive(self, command: RecordArchive, log_time: int) -> Error | None:
-        if self.level < OLDEST_LEVEL:  # all archives share one report, which has only the lag
+        if self.level < ARCHIVE_DETAILS_LEVEL:  # all archives share one report, with only the lag
             command = RecordArchive(
                 time_us=command.time_us, interval_seconds=command.interval_seconds
             )
         return super()._record_archive(command, log_time)
 
     def _change_accounts(self, submission: Submission, index: int) -> None:
+        new_name = submission.add_user.name or submission.add_role.name
+        if ":" in new_name and self.level < COLON_NAMES_LEVEL:
+            raise CatalogRejection(f"a name with a colon {UNTIL_RAISED}")
         super()._change_accounts(submission, index)
         # The command has just created the messages that are modified here.
         if submission.HasField("set_password") and self.level < MONOTONIC_VERSIONS_LEVEL:
@@ -132,7 +141,7 @@ class OldCatalog(CatalogMachine):
 
     def _change(self, submission: Submission, index: int) -> None:
         roster = self.roster
-        if self.level >= OLDEST_LEVEL:
+        if self.level >= ROSTER_LEVEL:
             super()._change(submission, index)
         elif submission.HasField("promote_member"):
             # A promotion neither counts nor changes the nodes that have not joined yet.
@@ -146,6 +155,9 @@ class OldCatalog(CatalogMachine):
             self._old_roster().join(submission.join_member, index)
         else:
             super()._change(submission, index)
+
+    def _may_share_name(self, member: MemberInfo, described: SetMember) -> bool:
+        return self.level >= LEAVING_UPDATES_LEVEL and super()._may_share_name(member, described)
 
     def _old_roster(self) -> OldRoster:
         """Return a roster that changes the tables of ``roster`` in place."""
@@ -166,7 +178,7 @@ class OldCatalog(CatalogMachine):
 
 @dataclass
 class OldRoster(Roster):
-    """The rules for joining and removing members below ``OLDEST_LEVEL``."""
+    """The rules for joining and removing members below ``ROSTER_LEVEL``."""
 
     level: int = INITIAL_LEVEL
 

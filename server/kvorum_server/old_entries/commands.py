@@ -1,7 +1,8 @@
-"""The old limits of a partition's deletes and txns."""
+"""The old rules of a partition's deletes, txns and queues."""
 
 from kvorum_proto.command_pb2 import DeleteRange, Operation, Result, Submission, Txn
 from kvorum_server.kv.commands.operations import Operations
+from kvorum_server.kv.commands.queues import Queues
 from kvorum_server.kv.commands.sweep import Sweep
 from kvorum_server.kv.commands.txn import Path, TxnExecution
 from kvorum_server.kv.versions.scan import Budget
@@ -31,10 +32,23 @@ class OldSweep(Sweep):
         return keys_left
 
 
+class OldQueues(Queues):
+    """Below level 9, the keys of a queue are written like any others, without the three rules."""
+
+    def before_put(self, key: bytes) -> None:
+        """Accept the put, also in a paused queue or out of a group's order."""
+
+    def note_change(self, key: bytes) -> None:
+        """Ignore the change, so that it affects no other key of the job."""
+
+
 class OldOperations(Operations):
     """Below level 7, a lease with few keys ends in one step, whatever the size of their values."""
 
     levels: Levels
+
+    def _new_queues(self) -> Queues:
+        return OldQueues(self._versions, self._leases, self._locks)
 
     def _end_lease(self, identity: int, count: int, budget: Budget, *, whole: bool = False) -> int:
         if self.levels.entry < 7 and count <= budget.keys_left:

@@ -29,13 +29,15 @@ class OldLeases(LeaseTable):
         return identity
 
     def _choose(self) -> int:
-        """Return the first unused id, without skipping any."""
-        while self._is_taken(self._next_identity):
+        """Below level 8, return the first unused id, without skipping any."""
+        while self.levels.entry < 8 and self._is_taken(self._next_identity):
             self._next_identity += 1
         return super()._choose()
 
     def renew(self, identity: int) -> int:
-        """Renew a lease even if its key is overdue."""
+        """Below level 8, renew a lease even if its key is overdue."""
+        if self.levels.entry >= 8:
+            return super().renew(identity)
         lease = self.find_own(identity)
         if lease is None or lease.is_ending:
             return 0

@@ -1,7 +1,7 @@
 """The state machine for a partition's old entries, and the choice between it and ``KvMachine``.
 
 Before an entry that needs the other machine, a replica loads that machine from the same rows. This
-can happen more than once, because a leader of release 0.8 may still propose old entries.
+can happen more than once, because a leader of release 0.9 may still propose old entries.
 """
 
 from collections.abc import Sequence
@@ -20,6 +20,7 @@ from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.old_entries.commands import OldOperations, OldSweep, OldTxnExecution
 from kvorum_server.old_entries.leases import OldLeases
 from kvorum_server.old_entries.partition_levels import UNLIMITED, Levels
+from kvorum_server.old_entries.sessions import OldRequestIds, OldSessions
 from kvorum_server.old_entries.transactions import OldTransactions
 from kvorum_server.old_entries.versions import OldTimeline, OldVersions
 from kvorum_server.state_machine import StateMachine, commands_in
@@ -27,16 +28,13 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import MetaRow, rows_format
 from kvorum_server.types import Entry, EntryKind, GroupId
 
-OLD_PARTS: Final = Parts(OldLeases, OldVersions, OldSweep, OldOperations, OldTransactions)
+OLD_PARTS: Final = Parts(
+    OldLeases, OldVersions, OldSweep, OldOperations, OldTransactions, OldSessions, OldRequestIds
+)
 
 
 def is_old(entry: Entry) -> bool:
     return entry.level < OLDEST_LEVEL and entry.kind is EntryKind.COMMANDS
-
-
-def had_other_messages(entry: Entry) -> bool:
-    """Return whether earlier releases store different error messages for `entry`."""
-    return entry.level < 7 and entry.kind is EntryKind.COMMANDS
 
 
 def needs_other_machine(machine: StateMachine, entry: Entry) -> bool:
@@ -118,8 +116,14 @@ class OldMachine(KvMachine):
         self._levels.entry = OLDEST_LEVEL
         return results
 
+    def _seed_of(self, entry: Entry) -> int:
+        """Return 0, because generated ids depend only on the log index below level 9."""
+        return 0
+
     def _lease_id_offset(self) -> int:
-        """Return an offset that repeats every 1,024 partitions, or 0 below level 5."""
+        """Below level 8, the offset repeats every 1,024 partitions. Below level 5, it is 0."""
+        if self._levels.entry >= 8:
+            return super()._lease_id_offset()
         return id_offset_of((self._group - 1) % 1024 + 1) if self._levels.entry >= 5 else 0
 
     def _budget(self) -> Budget:
@@ -157,5 +161,5 @@ def _clear_ignored_fields(command: Submission, levels: Levels) -> None:
         command.ClearField("limits")
     if command.HasField("compact") and not levels.has_reached(7):
         command.compact.ClearField("mode")
-    if command.HasField("delete_range"):
+    if levels.entry < 8 and command.HasField("delete_range"):
         command.delete_range.ClearField("id")

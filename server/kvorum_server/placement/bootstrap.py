@@ -104,10 +104,10 @@ def catalog_voters(replicas: int) -> int:
 def common_level(hellos: Iterable[PeerHello]) -> int:
     """Return the highest feature level that all initial nodes support and allow.
 
-    >>> common_level([PeerHello(supported_level=9), PeerHello(supported_level=8)])
-    8
-    >>> common_level([PeerHello(supported_level=9), PeerHello(supported_level=9, initial_level=2)])
-    8
+    >>> common_level([PeerHello(supported_level=10), PeerHello(supported_level=9)])
+    9
+    >>> common_level([PeerHello(supported_level=10, initial_level=2)])
+    9
     """
     allowed = min(
         min(hello.supported_level, hello.initial_level or hello.supported_level) for hello in hellos

@@ -15,11 +15,11 @@ import struct
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kvorum_proto.levels import FORMAT_6_LEVEL
+from kvorum_proto.levels import FORMAT_7_LEVEL
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
-ROWS_FORMAT: Final = 6
+ROWS_FORMAT: Final = 7
 """Incremented whenever the meaning of a row changes. See ``tests/scripts/mvcc/rows.txt``."""
 
 # The next five constants name rows of `Table.META`.
@@ -101,14 +101,14 @@ def rows_format(level: int) -> int:
     """Return the row format of the feature `level`. The format is stored, so that an older release
     rejects rows that it would misread.
 
-    >>> [rows_format(level) for level in range(4, 10)]
-    [1, 2, 3, 4, 5, 6]
+    >>> [rows_format(level) for level in range(4, 11)]
+    [1, 2, 3, 4, 5, 6, 7]
     """
     # An older release also rejects log entries of a newer feature level, but that check misses
     # entries that are already applied or that arrive as part of a snapshot.
-    if level >= FORMAT_6_LEVEL:
-        return 6
-    # Each of the levels 5 to 8 introduced one format.
+    if level >= FORMAT_7_LEVEL:
+        return 7
+    # Each of the levels 5 to 9 introduced one format.
     return max(1, level - 3)
 
 

@@ -5,7 +5,6 @@ import re
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,7 +13,6 @@ from kvorum import Client, Lock
 from kvorum_cli.exits import Exit
 from kvorum_cli.fences import FENCES_VARIABLE
 from kvorum_cli.main import run
-from kvorum_proto.levels import FENCES_LEVEL
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
 from tests.kit.shell import KVORUM, Shell
 
@@ -203,18 +201,6 @@ def test_lock_of_another_cluster_fences_only_that_cluster(
         assert there.get("copied/a") is None
         assert run([*mirror, "--no-holding"]) == Exit.OK
         assert there.get("copied/a")
-
-
-def test_fenced_write_at_the_previous_level_names_both_remedies(
-    kvorum: Shell, tmp_path: Path
-) -> None:
-    options = ["--initial-level", str(FENCES_LEVEL - 1)]
-    with reusable_cluster(tmp_path, 1, options=options) as old, Client(old.endpoints) as kv:
-        shell = replace(kvorum, endpoints=old.endpoints)
-        with inherited(kv.lock("job", ttl=60)):
-            error = shell("put", "a", "1", code=Exit.REFUSED)
-            shell("put", "a", "1", "--no-holding")
-    assert re.search(f"'kvorum cluster level {FENCES_LEVEL}'.*{OPT_OUT}", error)
 
 
 def test_nested_write_needs_the_outer_lock(kvorum: Shell, kv: Client) -> None:

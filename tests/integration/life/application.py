@@ -6,7 +6,6 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 
 from kvorum import TLS, AsyncClient, KvorumError, LockLost
-from kvorum_proto.levels import FEATURE_LEVEL
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, eventually
 
 LOCK = "leader"
@@ -41,16 +40,12 @@ class Application:
         """A copy of the current progress."""
         return replace(self._progress)
 
-    async def start(
-        self, endpoints: str, level: int, between: tuple[Progress, Progress] | None = None
-    ) -> None:
+    async def start(self, endpoints: str, between: tuple[Progress, Progress] | None = None) -> None:
         """Start with a new client, and check that the cluster has all acknowledged writes.
 
         If the cluster has returned to an earlier time, `between` has the progress before and after
-        that time. Below the highest feature `level`, the application does not fence its writes,
-        and only adds jobs.
+        that time.
         """
-        self._has_all_features = level == FEATURE_LEVEL
         client = AsyncClient(endpoints, tls=self._tls, timeout=WAIT_TIMEOUT_SECONDS)
         self._kv = await self._resources.enter_async_context(client)
         low, high = between or (self._progress, self._progress)
@@ -65,9 +60,7 @@ class Application:
         self._progress = found
         self._view = await self._resources.enter_async_context(self._kv.view(prefix="data/"))
         self._is_stopping = False
-        steps = [self._hold_lock, self._count, self._produce]
-        if self._has_all_features:
-            steps.append(self._work)
+        steps = [self._hold_lock, self._count, self._produce, self._work]
         self._tasks = [asyncio.create_task(self._repeat(step)) for step in steps]
 
     async def stop(self) -> None:
@@ -108,11 +101,7 @@ class Application:
             assert set(done.values()) <= {b"1"}, f"a job ran twice: {done}"
             return all(b"{jobs}/done/%d" % job in done for job in range(1, progress.jobs + 1))
 
-        if self._has_all_features:
-            await eventually(jobs_are_done, f"the first {progress.jobs} jobs are done")
-        else:
-            finished = await self._kv.count(prefix="{jobs}/done/")
-            assert finished + await self._kv.queue("jobs").size() >= progress.jobs, "a job is lost"
+        await eventually(jobs_are_done, f"the first {progress.jobs} jobs are done")
         await self._view.wait_for()
         assert int(self._view["data/reports"].value) >= progress.reports
         counts = {key for key in self._view if key.startswith(b"data/count/")}
@@ -137,13 +126,7 @@ class Application:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _hold_lock(self) -> None:
-        lock = self._kv.lock(LOCK, ttl=LONG_TTL)
-        async with AsyncExitStack() as stack:
-            if self._has_all_features:
-                await stack.enter_async_context(lock)
-            else:
-                await lock.acquire()
-                stack.push_async_callback(lock.release)
+        async with self._kv.lock(LOCK, ttl=LONG_TTL) as lock:
             assert lock.token > self._token, "the fencing token has fallen"
             self._token = lock.token
             self._should_release = False
@@ -165,8 +148,7 @@ class Application:
         job = str(self._progress.jobs + 1)
         async with self._kv.transaction() as transaction:
             transaction.put("{jobs}/last", job)
-            group = "group" if self._has_all_features else None
-            transaction.enqueue(self._kv.queue("jobs"), job, group=group)
+            transaction.enqueue(self._kv.queue("jobs"), job, group="group")
         self._progress.jobs += 1
         await asyncio.sleep(PAUSE_SECONDS)  # lets the worker catch up after an outage
 
@@ -177,6 +159,6 @@ class Application:
 
         queue = self._kv.queue("jobs", ttl=JOB_TTL)
         with suppress(TimeoutError, LockLost):
-            while not self._is_stopping:  # there is a backlog after the level has been raised
+            while not self._is_stopping:  # there is a backlog after an outage
                 async with queue.take(timeout=1) as job:
                     await self._kv.run_transaction(process)

@@ -30,7 +30,7 @@ async def revoke_certificate(site: Site) -> None:
     await eventually(is_rejected, "the cluster rejects the revoked certificate")
     await site.sh(section.command("cert client"))
     site.copy([f"{APPLICATION}.pem", f"{APPLICATION}.key"], site.home(APPLICATION))
-    await site.application.start(site.endpoints, await site.level())
+    await site.application.start(site.endpoints)
 
 
 async def change_ca(site: Site) -> None:

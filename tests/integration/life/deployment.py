@@ -24,7 +24,7 @@ async def deploy(site: Site) -> None:
     examples = {"add billing": f"add {APPLICATION}", "--prefix billing/": "--everything"}
     await site.sh(Section("security.md", "Key permissions").command("user add", examples))
     _hand_out_certificate(site, APPLICATION)
-    await site.application.start(site.endpoints, await site.level())
+    await site.application.start(site.endpoints)
     await site.application.advance()
     await site.save_backup()
 
@@ -38,9 +38,6 @@ async def roll_back_and_upgrade(site: Site) -> None:
     if await site.level() > RELEASES[-1].level:
         return  # a restore or a forced recovery has raised the feature level
     upgrade = Section("upgrades.md", "Rolling upgrade")
-    settings = [machine.settings for machine in site.machines]
-    for machine in site.machines:
-        machine.configure(queue_metrics_users=None)  # the previous release lacks this option
     await _install(site, installed(RELEASES[-1]))
     async with site.client() as kv:
         status = await kv.cluster_status()
@@ -49,8 +46,6 @@ async def roll_back_and_upgrade(site: Site) -> None:
     await site.sh(upgrade.command("backup save"))
     (site.directory / "before.kvb").unlink()
     await site.sh(upgrade.command("kvorum status"))
-    for machine, earlier in zip(site.machines, settings, strict=True):
-        machine.configure(**earlier)
     await _install(site, None)
     await site.remedy_for("every member supports")
     await site.sh(upgrade.command(f"cluster level {FEATURE_LEVEL}"))

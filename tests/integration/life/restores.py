@@ -13,7 +13,6 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from kvorum import KvorumError
-from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.life.machine import Machine
 from tests.integration.life.manual import Section
 from tests.integration.life.site import ADMINISTRATOR, APPLICATION, Site
@@ -39,8 +38,6 @@ async def change_partitions(site: Site) -> None:
     """Add a partition, while a forgotten client keeps writing."""
     section = Section("partitions.md", "Change the number of partitions")
     count = await _partitions(site) + 1
-    if await site.level() < FEATURE_LEVEL:
-        await site.sh(f"kvorum cluster level {FEATURE_LEVEL}")
     await site.application.stop()
     save = section.command("backup save")
     file = site.directory / next(word for word in save.split() if word.endswith(".kvb"))

@@ -167,7 +167,7 @@ class Site:
         for lock in listed["locks"]:
             if lock["name"] == LOCK:
                 await self.sh(stuck.command("locks break", {"NAME": LOCK, "TOKEN": lock["token"]}))
-        await self.application.start(self.endpoints, await self.level(), between)
+        await self.application.start(self.endpoints, between)
         await self.save_backup()
 
     async def level(self) -> int:

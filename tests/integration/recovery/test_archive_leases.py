@@ -10,7 +10,7 @@ from kvorum._archive.leases import decode_lease
 from kvorum._archive.merge import Merge
 from kvorum_proto.wire.backup_file import BackupLease, BackupReader, LeasesBlock
 from tests.integration.support.archive import Site, now_us
-from tests.integration.support.released import RELEASES, installed
+from tests.integration.support.released import installed, release_of
 from tests.kit.cluster import Cluster, running_cluster
 
 PARTITIONS = 4
@@ -29,7 +29,7 @@ async def old_site(tmp_path):
     cluster = Cluster(
         tmp_path, 1, options=["--partitions", str(PARTITIONS), "--initial-level", "7"]
     )
-    cluster.nodes[0].modules = await asyncio.to_thread(installed, RELEASES[-1])
+    cluster.nodes[0].modules = await asyncio.to_thread(installed, release_of("0.8.0"))
     try:
         cluster.start()
         async with cluster.client() as kv:

@@ -9,7 +9,7 @@ import urllib.request
 
 import pytest
 
-from kvorum import Client, ClusterFrozen, InvalidRequest, PermissionDenied
+from kvorum import Client, ClusterFrozen, PermissionDenied
 from kvorum_proto.wire.backup_file import verify_backup
 from tests.integration.support.cli import up
 from tests.integration.support.released import PREVIOUS, installed
@@ -140,14 +140,3 @@ async def test_final_backup_needs_both_capabilities_and_freezes_the_users(tmp_pa
         ]
         async with cluster.client_of("members") as kv:
             assert await kv.resume_writes()
-
-
-async def test_final_backup_at_level_8_is_rejected_without_a_freeze(tmp_path):
-    async with (
-        running_cluster(tmp_path, 1, options=["--initial-level", "8"]) as cluster,
-        cluster.client() as kv,
-    ):
-        with pytest.raises(InvalidRequest, match="kvorum cluster level 9"):
-            await kv.backup(io.BytesIO(), final=True)
-        assert not await kv.resume_writes()
-        await kv.put("key", "value")

@@ -326,11 +326,10 @@ async def test_outdated_final_backup_cannot_change_the_partitions(tmp_path, is_r
 
 
 async def test_invalid_source_or_option_changes_nothing(tmp_path):
-    async with saved_cluster(tmp_path, 1, ["--initial-level", "8"]) as cluster:
+    async with saved_cluster(tmp_path, 1) as cluster:
         cluster.end()
         (node,) = cluster.nodes
         assert "--final" in restore(node, "--partitions=2", code=5)
-        assert "level 9" in restore(node, code=2, extra="initial_level = 8")
         assert "consensus" in restore(node, code=2, extra='consensus = "paxos"')
         file = tmp_path / "backup.kvb"
         content = bytearray(file.read_bytes())

@@ -7,16 +7,11 @@ import pytest
 
 from kvorum import TLS, AsyncClient, InvalidRequest, Transport
 from kvorum_cli.certificates import Certificate, read_certificates
-from kvorum_proto.levels import COLON_NAMES_LEVEL
 from tests.kit.guarded import PASSWORD, guarded_cluster
 
 
-async def test_name_with_colon_needs_its_level_and_no_password(tmp_path: Path) -> None:
-    options = ["--initial-level", str(COLON_NAMES_LEVEL - 1)]
-    async with guarded_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as root:
-        with pytest.raises(InvalidRequest, match="a name with a colon requires feature level 9"):
-            await root.add_user("system:shop")
-        await root.raise_level(COLON_NAMES_LEVEL)
+async def test_name_with_colon_is_accepted_only_without_a_password(tmp_path: Path) -> None:
+    async with guarded_cluster(tmp_path, 1) as cluster, cluster.client() as root:
         await root.add_role("system:shops")
         await root.add_user("system:shop", roles=["system:shops", "team"])
         async with cluster.certified("system:shop") as shop:

@@ -32,6 +32,10 @@ async def test_cluster_below_the_oldest_level_serves_only_what_an_upgrade_needs(
                 await kv.put("key", "value")
             with pytest.raises(Unavailable, match=remedy):
                 await kv.history(prefix="k")
+            with pytest.raises(Unavailable, match=remedy):
+                await kv.backup(io.BytesIO(), final=True)
+            with pytest.raises(Unavailable, match=remedy):
+                await kv.resume_writes()
             assert await kv.get("key") is None
             assert set((await kv.get_many(map(str, range(100)))).values()) == {None}
             assert len((await kv.cluster_status()).nodes) == 1

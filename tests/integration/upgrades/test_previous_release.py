@@ -54,6 +54,22 @@ puts = [Put(f"wide/{number}", "1") for number in range(128)]
 print(len(kv.txn(then=puts, otherwise=puts).results), flush=True)
 """
 
+OLD_PRODUCER = """
+import time
+kv = Client(sys.argv[1], timeout=30)
+queue, added = kv.queue("mail"), 0
+while kv.get("stop") is None:
+    queue.put(str(2 * added))
+    with kv.transaction() as transaction:
+        transaction.increment("added")
+        transaction.enqueue(queue, str(2 * added + 1))
+    added += 1
+    if added == 1:
+        print("started", flush=True)
+    time.sleep(0.02)
+print(added, flush=True)
+"""
+
 
 @pytest.fixture
 def old() -> Path:
@@ -182,29 +198,41 @@ async def test_cluster_with_a_lower_initial_level_rolls_back_to_the_old_release(
         cluster.end()
 
 
-@pytest.mark.parametrize("level", [1, 5])
-async def test_cluster_at_a_low_level_is_raised_by_an_upgrade_and_rolls_back(
-    level: int, old: Path, tmp_path: Path
+async def test_cluster_below_the_oldest_level_is_raised_by_its_first_upgraded_node(
+    old: Path, tmp_path: Path
 ) -> None:
-    cluster = Cluster(tmp_path, options=["--initial-level", str(level)])
+    """The old producer changes its commands with the level, and must not get an error."""
+    options = ["--initial-level", str(OLDEST_LEVEL - 1), "--preferred-leader-wait-ms", "3600000"]
+    cluster = Cluster(tmp_path, options=options)
+    first, *others = cluster.nodes
     for node in cluster.nodes:
         node.modules = old
     try:
         cluster.start()
-        await cluster.ready()
-        for modules in (None, old):
-            for node in cluster.nodes:
+        await wait_for_level(cluster, OLDEST_LEVEL - 1)
+        with Program(cluster, OLD_PRODUCER, modules=old) as producer:
+            assert await producer.line() == "started"
+            async with cluster.client() as kv:
+                await kv.transfer_leadership(0, others[-1].name)
+            await replace(cluster, first, None)
+            await wait_for_level(cluster, OLDEST_LEVEL)
+            assert await cluster.leader(0) is not first
+            for node, modules in [(others[0], None), (others[1], None), (first, old)]:
                 await replace(cluster, node, modules)
-                async with cluster.client() as kv:
-                    await kv.increment("restarts")
+                await lead_once(cluster, node)
                 await check_replicas_agree(cluster)
             async with cluster.client() as kv:
-                await kv.add_user("ann")
-                assert (await kv.membership()).level == PREVIOUS.level
-        async with cluster.client() as kv:
-            assert await kv.increment("restarts", 0) == 2 * len(cluster.nodes)
+                await kv.put("stop", "")
+                added = int(await producer.line())
+                assert await kv.increment("added", 0) == added
+                queue = kv.queue("mail")
+                assert [int(job.value) async for job in queue.jobs()] == list(range(2 * added))
+                async with queue.take() as job:
+                    assert job.value == b"0"
+                assert (await kv.membership()).level == OLDEST_LEVEL
     finally:
         cluster.end()
+    assert not any("states differ" in node.log for node in cluster.nodes)
 
 
 async def test_initial_level_below_the_oldest_level_means_that_level(tmp_path: Path) -> None:

@@ -1,17 +1,11 @@
 """Queues that earlier releases have written or still use."""
 
 import asyncio
-import io
 from contextlib import ExitStack
 
 import pytest
 
-from kvorum import AsyncClient, InvalidRequest
-from kvorum_proto.levels import FEATURE_LEVEL, QUEUES_LEVEL
-from kvorum_proto.wire.backup_file import BackupReader, BackupWriter, ItemsBlock
-from kvorum_server.config.initial_cluster import InitialCluster
-from kvorum_server.offline.loading import RestoreError
-from kvorum_server.offline.restore import Restore, restore
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.support.released import (
     PREVIOUS,
     RELEASES,
@@ -24,7 +18,6 @@ from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, Program, eventually
 
 pytestmark = pytest.mark.timeout(300)
 
-REMEDY = f"'kvorum cluster level {QUEUES_LEVEL}'"
 GROUPS, JOBS = "abcd", 15
 
 PRODUCER = """
@@ -106,43 +99,6 @@ async def test_queues_of_a_release_drain(release, tmp_path):
         cluster.end()
 
 
-@pytest.mark.parametrize("is_old_node", [False, True])
-async def test_previous_level_adds_plain_jobs_and_names_the_level_for_the_rest(
-    is_old_node, tmp_path
-):
-    options = ["--partitions", "2", "--initial-level", str(PREVIOUS.level)]
-    cluster = Cluster(tmp_path, 1, options=options)
-    if is_old_node:
-        cluster.nodes[0].modules = await asyncio.to_thread(installed, PREVIOUS)
-    try:
-        cluster.start()
-        await cluster.ready()
-        async with AsyncClient(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
-            queue = kv.queue("mail")
-
-            async def enqueue(**options):
-                async with kv.transaction() as t:
-                    t.enqueue(queue, "4", **options)
-
-            await queue.put("1")
-            await queue.put_many(["2", "3"])
-            await enqueue()
-            errors = await asyncio.gather(
-                *(drain(queue), queue.work(print), queue.pause(), enqueue(group="g")),
-                *(queue.put("x", group="g"), queue.put("x", key="k"), queue.put("x", delay=1)),
-                return_exceptions=True,
-            )
-            for error in errors:
-                assert isinstance(error, InvalidRequest), errors
-                assert REMEDY in str(error)
-            assert (await queue.counts()).waiting == 4
-            await stop_all_and_upgrade(cluster)
-            await raise_level(cluster, QUEUES_LEVEL)
-            assert await drain(queue) == ["1", "2", "3", "4"]
-    finally:
-        cluster.end()
-
-
 async def test_old_and_new_workers_drain_groups_in_order_and_obey_a_pause(tmp_path):
     old = await asyncio.to_thread(installed, PREVIOUS)
     async with (
@@ -211,28 +167,3 @@ print("done", flush=True)
         assert await after(f"queue.remove({ids[2]}); queue.remove({ids[0]})") == (4, "waiting", 0)
         assert await after("queue.clear()") == (0, 0)
         assert await keys_of(kv, queue) == []
-
-
-async def test_restore_of_groups_never_has_the_previous_level(tmp_path):
-    saved, file = io.BytesIO(), tmp_path / "backup.kvb"
-    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
-        await kv.queue("mail").put_many(["1", "2"], group="g")
-        await kv.backup(saved)
-    saved.seek(0)
-    reader = BackupReader(saved, "backup")
-    reader.header.level = PREVIOUS.level  # as if the level was raised during the backup
-    with file.open("wb") as opened:
-        writer = BackupWriter(opened.write)
-        writer.begin(reader.header)
-        for block in reader.blocks():
-            if isinstance(block, ItemsBlock):
-                writer.items(len(list(block.items())), block.payload)
-            else:
-                writer.group(block)
-        writer.finish()
-    members = InitialCluster.parse("n1=127.0.0.1:7400")
-    options = {"name": "n1", "cluster": members, "token": "t", "replicas": 1}
-    wanted = Restore(file=file, data=tmp_path / "new", level=PREVIOUS.level, **options)
-    with pytest.raises(RestoreError, match=f"--initial-level {QUEUES_LEVEL}"):
-        restore(wanted, lambda *_: None)
-    assert not wanted.data.exists()

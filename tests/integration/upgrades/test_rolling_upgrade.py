@@ -284,7 +284,6 @@ class Operator:
         await eventually(is_offered, "'kvorum cluster level' offers the new level")
         raised = await self.run("cluster", "level", str(FEATURE_LEVEL))
         assert raised == f"feature level {FEATURE_LEVEL}\n"
-        self.tell_loads("fence")  # a running client needs no restart
         await self.expect_progress()
 
     async def expect_level_rejected(self, level: int) -> None:
@@ -321,7 +320,6 @@ async def under_load(cluster: Cluster, old: Path) -> AsyncIterator[Operator]:
     ):
         assert await old_load.line() == PREVIOUS.version
         assert await new_load.line() == kvorum.__version__
-        old_load.input.write(b"fence\n")  # the current client must wait for the new level
         operator = Operator(cluster, kv, [old_load, new_load], history)
         yield operator
         await operator.expect_progress()
@@ -431,6 +429,7 @@ async def restore_with(old: Path, backup: Path, directory: Path) -> dict[bytes, 
     (node,) = restored.nodes
     restore = ["backup", "restore", str(backup), "--data", str(node.data), "--name", node.name]
     restore += ["--initial-cluster", restored.initial, "--token", "rollback", "--replicas", "1"]
+    restore += ["--revision-min", "1"]
     environment = os.environ | {"PYTHONPATH": python_path(old)}
     await asyncio.to_thread(subprocess.run, [*CLI, *restore], env=environment, check=True)
     node.modules = old

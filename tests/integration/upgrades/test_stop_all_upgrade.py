@@ -99,7 +99,7 @@ async def test_member_that_never_starts_again_blocks_nothing_and_is_removed(
         await eventually(is_removed, "n3 is removed")
 
 
-@from_releases(RELEASES[:6])  # release 0.7 has the wire protocol of 0.8
+@from_releases(RELEASES[:-1])
 async def test_rolling_restart_from_too_old_a_release_logs_the_remedy_on_both_sides(
     old_cluster: Cluster,
 ) -> None:

@@ -4,9 +4,9 @@ Usage: ``python upgrade_load.py ENDPOINTS NAME [TRANSPORT]``. It imports nothing
 uses only the API of 0.1.0. Several instances share the accounts, the lock and the counters.
 
 The program prints its version and reads commands. "hold" and "resume" stop and restart the load.
-"fence" starts to write in `with` blocks of the lock. "progress" waits until every workload has made
-progress and prints "ok". At the end of the input, the program checks its watch and prints its
-acknowledged writes to shared keys as JSON. Any failed request or check ends it with a traceback.
+"progress" waits until every workload has made progress and prints "ok". At the end of the input,
+the program checks its watch and prints its acknowledged writes to shared keys as JSON. Any failed
+request or check ends it with a traceback.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ class Load:
     def __init__(self, kv: kvorum.AsyncClient, name: str, pairs: list[tuple[str, str]]) -> None:
         self.kv, self.name, self.pairs = kv, name, pairs
         self.random = random.Random(name)
-        self.is_stopping = self.may_fence = False
+        self.is_stopping = False
         self.is_awaited, self.may_run = asyncio.Event(), asyncio.Event()
         self.may_run.set()
         self.rounds: Counter[str] = Counter()
@@ -98,13 +98,7 @@ class Load:
 
     async def lock(self) -> None:
         """Increment a shared counter with a get and a put, which only the lock makes atomic."""
-        lock = self.kv.lock("lock", ttl=TIMEOUT_SECONDS)
-        async with contextlib.AsyncExitStack() as stack:
-            if self.may_fence:
-                await stack.enter_async_context(lock)
-            else:
-                await lock.acquire()
-                stack.push_async_callback(lock.release)
+        async with self.kv.lock("lock", ttl=TIMEOUT_SECONDS) as lock:
             number = number_in(await self.kv.get("locked")) + 1
             await self.kv.put("locked", str(number))
             self.locked.append((number, lock.token))
@@ -171,8 +165,6 @@ class Load:
                     self.may_run.clear()
                 elif command == b"resume\n":
                     self.may_run.set()
-                elif command == b"fence\n":
-                    self.may_fence = True
                 else:
                     self.is_awaited.set()
                     # The first round may have started before the command.

@@ -29,7 +29,7 @@ KEPT = frozenset(
         "Access._readable_revisions ConsensusCore.disconnected GroupRequests._leaders",
         "Leader.followers Leader._not_contacted ReadRounds._acknowledged ReplicaRegistry.retired",
         "MembershipManager._seen MembershipManager._settled MembershipManager._up_to_date",
-        "Absences BackupTimes ReplicaRegistry.peer_levels",
+        "Absences BackupTimes",
         "DiskSpace._full_since Fitness LeaderlessGroups._since Upkeep._in_flight",
         "Replica._logged_role Replica._sender_nodes Replica.gone StateCheck._hashes",
         # Caches and samples of a limited size.

@@ -31,7 +31,6 @@ NO_EFFECT = (
     "BUSY",
     "DEADLINE_EXCEEDED",
     "DISK_FULL",
-    "LEVEL_TOO_LOW",
     "REQUEST_IDS_FULL",
     "STOPPING",
     "TOO_STALE",

@@ -1,20 +1,13 @@
 """Scenarios in which holders of locks and jobs stall or lose their leases just as they write."""
 
 import asyncio
-from dataclasses import replace
 from functools import partial
 from itertools import count
 
 from tests.kit import fenced_work
 from tests.simulator.checks.checkers import require
-from tests.simulator.scenarios.levels import can_take_jobs, enable_queues
 
 TTL = 1.0
-
-
-def options_for_fencing(options):
-    """Start the cluster at the highest feature level, which fenced writes require."""
-    return replace(options, config=replace(options.config, initial_level=0))
 
 
 class Fencing:
@@ -44,7 +37,6 @@ class Fencing:
 
     async def check(self, kv):
         """Check that nothing was lost or doubled."""
-        await enable_queues(kv)
         anomalies = await fenced_work.anomalies(kv, self._updates, self._orders)
         require(not anomalies, "; ".join(anomalies))
 
@@ -56,8 +48,6 @@ class Pipeline(Fencing):
         """Process a job, or add one if the chosen queue is empty."""
         stage = self._generator.choice(fenced_work.STAGES)
         if await kv.queue(stage).size():
-            if not can_take_jobs(kv):
-                return
             protocol = self._generator.choice(("2pc", "3pc"))
             disturb = partial(self._disturb, kv, process)
             await fenced_work.work(kv, stage, protocol, disturb, **self._options)

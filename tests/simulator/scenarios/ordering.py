@@ -15,7 +15,6 @@ from kvorum import DeadlineExceeded, KvorumError
 from kvorum._io.logger import LOGGER
 from kvorum_proto.wire.queue_keys import DIGITS
 from tests.simulator.checks.checkers import require
-from tests.simulator.scenarios.levels import can_take_jobs, enable_queues
 from tests.simulator.scenarios.shared_resource import Visitor
 
 NAME = "ordering"
@@ -26,8 +25,6 @@ HALTED = b"halted"
 KEYS = (b"k", b"k0")
 POISON = b"poison"
 PROTOCOLS = ("2pc", "3pc")
-BACKLOG_AT_OLD_LEVEL = 10
-"""Producers stop at this size while the feature level lets no consumer take a job."""
 
 # `work` logs each failed job with a traceback, which would bury the report of a run.
 LOGGER.addFilter(lambda record: repr(NAME) not in (record.args or ()))
@@ -69,10 +66,6 @@ class Ordering:
         """Add, process or repair jobs, or pause the queue."""
         queue = self._queue(kv)
         size = await queue.size()
-        if not can_take_jobs(kv):
-            if size < BACKLOG_AT_OLD_LEVEL:
-                await self._add(kv, queue, None)
-            return
         choice = self._generator.random()
         if choice < 0.08:
             async with self._paused(queue, kv, process, self._generator.choice(KEYS)):
@@ -278,7 +271,6 @@ class Ordering:
 
     async def check(self, kv):
         """Drain the queue, first around the halted group, and check the history."""
-        await enable_queues(kv)
         queue = self._queue(kv)
         await queue.resume()
         await self._drain(kv, queue, HALTED)

@@ -17,7 +17,7 @@ from tests.simulator.scenarios.counters import Counters
 from tests.simulator.scenarios.counting import Counting
 from tests.simulator.scenarios.electing import Electing
 from tests.simulator.scenarios.etcd_calls import EtcdCalls, options_for_etcd
-from tests.simulator.scenarios.fencing import Fencing, Pipeline, options_for_fencing
+from tests.simulator.scenarios.fencing import Fencing, Pipeline
 from tests.simulator.scenarios.gathering import Gathering
 from tests.simulator.scenarios.grpc_calls import GrpcCalls
 from tests.simulator.scenarios.listing import Listing
@@ -62,7 +62,6 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
 }
 ADAPTERS: dict[str, Profile] = {
     "etcd": options_for_etcd,
-    "fencing": options_for_fencing,
 }
 UNDER_LOAD = {
     "contention under load": sustained_loads.contention,

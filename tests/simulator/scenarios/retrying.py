@@ -5,7 +5,6 @@ from functools import partial
 
 from tests.kit import retried_work
 from tests.simulator.checks.checkers import require
-from tests.simulator.scenarios.levels import can_take_jobs, enable_queues
 
 TTL = 1.0
 CLOCK_ERRORS = (0, 0, 0, -2, 2, -86_400, 86_400)
@@ -29,8 +28,6 @@ class Retrying:
         if generator.random() < 0.15:
             await self._ledger.repair(kv, generator)
         elif generator.random() < 0.8 and await kv.queue(stage).size():
-            if not can_take_jobs(kv):
-                return
             protocol = generator.choice(("2pc", "3pc"))
             disturb = partial(self._disturb, process)
             timeout = generator.choice((0, 0.1, 1))
@@ -48,6 +45,5 @@ class Retrying:
 
     async def check(self, kv):
         """Drain the queues, and account for every job."""
-        await enable_queues(kv)
         anomalies = await self._ledger.anomalies(kv)
         require(not anomalies, "; ".join(anomalies))

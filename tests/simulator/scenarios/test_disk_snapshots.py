@@ -2,13 +2,12 @@
 
 import asyncio
 import random
-from dataclasses import replace
 
 import pytest
 
 from kvorum import UnknownOutcome, WrongCluster
-from kvorum_proto.levels import RANDOM_IDS_LEVEL
-from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, quiet_cluster
+from kvorum_server.kv.entry_seed import seed_prefix
+from tests.simulator.scenarios.process_cluster import quiet_cluster
 
 
 def run(program, **options):
@@ -42,6 +41,12 @@ async def restart(cluster, snapshot=None):
         node.disk, node.engine = snapshot
     node.start()
     cluster.links_changed()
+
+
+def use_fixed_seed(cluster):
+    """Repeat the seed of the generated ids, as a snapshot with the machine's memory does."""
+    (node,) = cluster.nodes
+    node.manager.replicas[1].requests._seed = seed_prefix(1)
 
 
 def test_write_after_a_rollback_fails_and_so_do_later_calls():
@@ -97,8 +102,10 @@ def test_clients_with_one_session_id_never_get_each_others_results(pause):
             await new.get("connected")
             snapshot = snapshot_of(cluster)
             await restart(cluster)  # both histories start with an election, so their indexes match
+            use_fixed_seed(cluster)
             await old.put("lost", "")
             await restart(cluster, snapshot)
+            use_fixed_seed(cluster)
             await asyncio.sleep(5 + pause)
             await new.put("new", "")
             await new.put("new", "")
@@ -113,8 +120,7 @@ def test_clients_with_one_session_id_never_get_each_others_results(pause):
                     assert await kv.get(str(number)) is not None
             assert unknown == 1
 
-    # At the current level, the ids of sessions are random.
-    run(program, config=replace(QUIET_CONFIG, initial_level=RANDOM_IDS_LEVEL - 1))
+    run(program)
 
 
 def test_outages_without_a_rollback_keep_the_session_and_the_watch():

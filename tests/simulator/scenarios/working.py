@@ -12,7 +12,6 @@ from kvorum._errors import KvorumError
 from kvorum._recipes.queues.job import Job
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.levels import can_take_jobs, enable_queues
 from tests.simulator.scenarios.run import ScenarioRun
 from tests.simulator.scenarios.shared_resource import Visitor
 
@@ -44,8 +43,6 @@ class Working:
             self._maybe_put.update(jobs)
             await queue.put_many(jobs)
             self._put.update(jobs)
-        elif not can_take_jobs(kv):
-            await queue.counts()
         else:
             timeout = 3.0 if process.faults_stopped else self._generator.choice((None, 0.1, 3.0))
             async with queue.take(timeout=timeout) as job:
@@ -91,7 +88,6 @@ class Working:
 
     async def check(self, kv: AsyncClient) -> None:
         """Check that the remaining jobs are in order and that no job was lost."""
-        await enable_queues(kv)
         queue = kv.queue(NAME, ttl=TTL, retry_delay=0)
         left: dict[int, bytes] = {}
         while await queue.size():

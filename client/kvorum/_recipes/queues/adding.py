@@ -2,11 +2,10 @@
 
 from collections.abc import Iterator
 
-from kvorum._core.results import TXN, Decoder
+from kvorum._core.results import Decoder
 from kvorum._io.caller import Caller
 from kvorum._kv.fenced_write import Command, write_each, write_key
 from kvorum._kv.fencing import Fencing
-from kvorum._kv.new_jobs import node_adds_jobs, plain_puts
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, JobOptions
 from kvorum_proto.wire.queue_keys import ADDED_JOBS_MAX
@@ -29,7 +28,6 @@ async def add_jobs(
     """Add a job for each of `values` to the queue with the key prefix `queue`. Return the ids."""
     table, timeout = await caller.connect("put", timeout)
     group = table.group_of(queue)
-    is_one_command = await node_adds_jobs(caller, options, group, caller.seconds(timeout))
 
     def command_of(batch: list[bytes]) -> Command:
         commands = CommandBatch()
@@ -39,29 +37,15 @@ async def add_jobs(
         command.options.CopyFrom(options)
         return group, commands
 
-    def txn_of(value: bytes) -> Command:
-        commands = CommandBatch()
-        txn = commands.submissions.add().txn
-        for put in plain_puts(queue, value):
-            txn.success.add(put=put)
-        return group, commands
-
-    if is_one_command and len(values) == 1:
+    if len(values) == 1:
         return await write_key(caller, queue, command_of(values)[1], _ADDED, fencing, timeout)
     ids: list[int] = []
     # One batch at a time, so that a retry cannot reorder the jobs.
     for batch in _batches(values):
-        has_written = bool(ids)
-        if is_one_command:
-            (added,) = await write_each(
-                caller, command_of, [batch], _ADDED, fencing, timeout, has_written=has_written
-            )
-            ids += added
-        else:
-            results = await write_each(
-                caller, txn_of, batch, TXN, fencing, timeout, has_written=has_written
-            )
-            ids += [result.revision for result in results]
+        (added,) = await write_each(
+            caller, command_of, [batch], _ADDED, fencing, timeout, has_written=bool(ids)
+        )
+        ids += added
     return ids
 
 

@@ -10,16 +10,13 @@ from kvorum._errors import ClusterFrozen, DeadlineExceeded, Locked, Stopped, Una
 from kvorum._io.caller import ignore_error
 from kvorum._io.logger import LOGGER
 from kvorum._kv.jobs import Completion
-from kvorum._kv.levels import require_level
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import PAUSE_SECONDS, Contender, send_grant
 from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.stop import Stop, unless_stopped
 from kvorum._recipes.wait_timeout import timed_out
-from kvorum._types import Duration
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
-from kvorum_proto.levels import QUEUES_LEVEL
 from kvorum_proto.wire.queue_keys import digits_of
 
 WAIT_SECONDS_MAX = 30.0
@@ -174,8 +171,6 @@ class Claims:
         leases = self._client.leases
         caller = self._client.caller
         keys = self._keys
-        if caller.dispatcher.directory.level < QUEUES_LEVEL:
-            await require_queues_level(self._client, keys, "taking a job", None)
         lease = leases.new_id()
         batch = CommandBatch()
         command = batch.submissions.add().claim
@@ -285,12 +280,3 @@ class NextClaim:
     def _withdraw(self, task: asyncio.Task[Taken | None]) -> None:
         if not task.cancelled() and task.exception() is None and (taken := task.result()):
             self._claims.withdraw(taken)
-
-
-async def require_queues_level(
-    client: RecipeClient, keys: Keys, action: str, timeout: Duration | None
-) -> None:
-    caller = client.caller
-    table, timeout = await caller.connect("queue", timeout)
-    deadline = asyncio.get_running_loop().time() + caller.seconds(timeout)
-    await require_level(caller, QUEUES_LEVEL, action, table.group_of(keys.prefix), deadline)

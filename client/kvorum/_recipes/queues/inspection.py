@@ -31,7 +31,6 @@ from kvorum_proto.command_pb2 import (
     TimeQuery,
     TimeResult,
 )
-from kvorum_proto.levels import QUEUES_LEVEL
 from kvorum_proto.wire.queue_keys import DIGITS, NEVER, digits_of
 
 LISTED_PAGE_JOBS = 32
@@ -85,10 +84,10 @@ class Inspection:
 
     async def counts(self) -> QueueCounts:
         keys = self.keys
-        in_line, running, delayed, failed, consumers, members, paused = await self._count(
-            keys.job, keys.held, keys.delayed, keys.failed, keys.consumer, keys.members, keys.paused
+        in_line, running, delayed, failed, members, paused = await self._count(
+            keys.job, keys.held, keys.delayed, keys.failed, keys.members, keys.paused
         )
-        consumers += await self._waiters()  # only consumers of release 0.8 have keys
+        consumers = await self._waiters()
         # The counts are separate reads, so they may contradict each other.
         waiting = max(0, in_line - running)
         blocked = halted = 0
@@ -102,8 +101,6 @@ class Inspection:
     async def _waiters(self) -> int:
         """Return the number of consumers that wait in the leader."""
         caller = self.client.caller
-        if caller.dispatcher.directory.level < QUEUES_LEVEL:
-            return 0
         table, timeout = await caller.connect("count", self.timeout)
         route = caller.route(table, self.keys.job)
         query = Query(await_job=AwaitJob(queue=self.keys.prefix, count_only=True))

@@ -8,7 +8,6 @@ from kvorum_proto.wire.queue_keys import digits_of
 class Keys:
     def __init__(self, prefix: RecipeKey) -> None:
         self.prefix = prefix
-        self.consumer = prefix + queue_keys.CONSUMER
         self.held = prefix + queue_keys.HELD
         self.job = prefix + queue_keys.LINE
         self.delayed = prefix + queue_keys.DELAYED
@@ -57,6 +56,5 @@ class Keys:
         return [Delete(self.failed + job), Delete(self.deliveries + job), Put(self.job + job, b"")]
 
     def of_running(self, job: bytes) -> tuple[RecipeKey, ...]:
-        """Return the keys of a running job, in the order in which to delete them."""
-        # The claim is deleted last, so that consumers of release 0.8 never see the job as free.
+        """Return the keys of a running job."""
         return self.job + job, self.payload + job, self.deliveries + job, self.held + job

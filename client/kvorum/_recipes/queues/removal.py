@@ -94,7 +94,6 @@ class Removal(Inspection):
 
     async def _txn(self, run: Run, deletes: list[Delete], known_revision: int) -> TxnResult:
         keys = self.keys
-        # The claims are deleted last, so that consumers of release 0.8 never see a job as free.
         deleted = keys.job, keys.delayed, keys.failed, keys.payload, keys.deliveries, keys.held
         known = keys.delayed, keys.options
         return await self.client.txn(

@@ -42,10 +42,6 @@ OLDEST_REVISION_KEY = "kvorum-oldest-revision"
 """Metadata sent with COMPACTED: the oldest revision that can still be read."""
 
 
-class LevelTooLow(KvorumError):
-    """A request needs a higher feature level than the cluster has."""
-
-
 HTTP_STATUSES = {
     Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
     Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
@@ -125,9 +121,6 @@ STATUS_BY_ERROR = {
     LeaseExists: ErrorStatus(Status.ALREADY_EXISTS, "LEASE_EXISTS", LEASE_EXISTS),
     NotAnInteger: ErrorStatus(Status.FAILED_PRECONDITION, "NOT_AN_INTEGER"),
     RangeTooLarge: ErrorStatus(Status.FAILED_PRECONDITION, "RANGE_TOO_LARGE"),
-    LevelTooLow: ErrorStatus(
-        Status.FAILED_PRECONDITION, "LEVEL_TOO_LOW", http=HTTPStatus.SERVICE_UNAVAILABLE
-    ),
     Unauthenticated: ErrorStatus(Status.UNAUTHENTICATED, "UNAUTHENTICATED", INVALID_TOKEN),
     PermissionDenied: ErrorStatus(Status.PERMISSION_DENIED, "PERMISSION_DENIED", PERMISSION_DENIED),
     OutOfBounds: ErrorStatus(Status.OUT_OF_RANGE, "OUT_OF_BOUNDS"),

@@ -1,10 +1,10 @@
 """Adds and claims the jobs of queues, and keeps each group of jobs in order.
 
 ``kvorum_proto.wire.queue_keys`` describes the keys. Consumers finish, fail and repair jobs with
-ordinary txns and transactions. From feature level 9 on, three rules apply to those of any client:
+ordinary txns and transactions. Three rules apply to those of any client:
 
-1. Deleting a payload deletes the job's other keys of level 9 and unblocks its successor, in the
-   same revision. A failed job of a group has a key under ``halted/``.
+1. Deleting a payload deletes the keys for the job's options and unblocks its successor, in the same
+   revision. A failed job of a group has a key under ``halted/``.
 2. Putting a claim in a paused queue is rejected as LOCKED.
 3. Putting a job in the line out of its group's order is rejected.
 """
@@ -58,14 +58,12 @@ class Available(NamedTuple):
 
 
 class Queues:
-    __slots__ = ("_changed", "_has_met_lock", "_leases", "_locks", "_versions", "has_rules")
+    __slots__ = ("_changed", "_has_met_lock", "_leases", "_locks", "_versions")
 
     def __init__(self, versions: Versions, leases: LeaseTable, locks: LockTable) -> None:
         self._versions = versions
         self._leases = leases
         self._locks = locks
-        self.has_rules = False
-        """Whether the level of the current entry has the three rules."""
         self._changed: list[tuple[bytes, bytes]] = []
         """The queue and the id of each job to which the current command must apply rule 1."""
         self._has_met_lock = False
@@ -257,8 +255,6 @@ class Queues:
 
     def before_put(self, key: bytes) -> None:
         """Apply rules 2 and 3 to a put of `key`, which starts with ``STEM``."""
-        if not self.has_rules:
-            return
         queue = queue_of(key)
         kind, job = kind_of(key, queue), key[-DIGITS:]
         if kind == HELD and self._exists(queue + PAUSED):
@@ -274,7 +270,7 @@ class Queues:
     def note_change(self, key: bytes) -> None:
         """Record a put or delete of `key`, which starts with ``STEM``, for ``settle``."""
         queue = queue_of(key)
-        if self.has_rules and kind_of(key, queue) in (PAYLOAD, FAILED):
+        if kind_of(key, queue) in (PAYLOAD, FAILED):
             self._changed.append((queue, key[-DIGITS:]))
 
     def settle(self) -> None:

@@ -1,9 +1,9 @@
 """The ids that a partition generates for sessions and leases.
 
 An id counts up with the log index. A recovery can lose the end of the log, so indexes alone would
-repeat ids that clients still hold. From ``RANDOM_IDS_LEVEL`` on, the leader therefore writes a
-random *seed* into each entry, which shifts the ids. A replica keeps its seed until it restarts, so
-that the rows of consecutive ids stay adjacent in the storage engine.
+repeat ids that clients still hold. The leader therefore writes a random *seed* into each entry,
+which shifts the ids. A replica keeps its seed until it restarts, so that the rows of consecutive
+ids stay adjacent in the storage engine. An entry from below feature level 9 has no seed.
 """
 
 from typing import Final

@@ -110,7 +110,6 @@ class RequestIds:
         "_base_stamp",
         "_bytes",
         "_bytes_max",
-        "_counts_text",
         "_end",
         "_first",
         "_overlay",
@@ -126,7 +125,6 @@ class RequestIds:
         self._end = table_end(space, Table.REQUEST)
         self._retention_ms = config.request_id_retention_ms
         self._bytes_max = config.request_ids_bytes_max
-        self._counts_text = False
         self._first = self._row_key(0, b"")
         """All rows before this key are deleted, so the next search for expired ids starts here."""
         self._period = self._base_period = self._base_stamp = 0
@@ -150,9 +148,8 @@ class RequestIds:
         self._base_period = stored.request_period
         self._base_stamp = stored.request_period_start
 
-    def begin_entry(self, stamp: int, counts_text: bool) -> None:
+    def begin_entry(self, stamp: int) -> None:
         """Start an entry, and delete a limited number of expired ids."""
-        self._counts_text = counts_text
         self._period = self._base_period + (stamp - self._base_stamp) // self._retention_ms
         before = self._row_key(max(0, self._period - 1), b"")  # the previous period is kept too
         if not self._bytes or self._first >= before:
@@ -200,11 +197,12 @@ class RequestIds:
         if Result.FromString(result).error.code in UNSTORED_ERRORS:
             return
         key = self._row_key(self._period, _name(request, user))
-        if not self._counts_text and result.startswith(ERROR_TAG):
-            result = UNCOUNTED_TEXT + result
-        row = request.digest + result
+        row = request.digest + self._stored_form(result)
         self._overlay.put(key, row)
         self._bytes += self._size(key, row)
+
+    def _stored_form(self, result: bytes) -> bytes:
+        return UNCOUNTED_TEXT + result if result.startswith(ERROR_TAG) else result
 
     def finish_entry(self) -> None:
         if self._bytes != self._written:

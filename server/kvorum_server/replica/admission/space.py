@@ -47,10 +47,7 @@ def needs_space(submission: Submission, is_quota_only: bool) -> bool:
         return command not in FREEING_COMMANDS
     for branch in _alternatives(submission.txn):
         growing = list(_growing(branch))
-        if not growing:
-            continue
-        drains_queue = is_quota_only and (_is_claim(growing) or _is_move(branch, growing))
-        if not drains_queue:
+        if growing and not (is_quota_only and _is_move(branch, growing)):
             return True
     return False
 
@@ -72,23 +69,6 @@ def _growing(operations: Iterable[Operation]) -> Iterator[Operation]:
             yield from _growing((*operation.txn.success, *operation.txn.failure))
         elif kind != "range" and kind not in FREEING_COMMANDS:
             yield operation
-
-
-def _is_claim(growing: list[Operation]) -> bool:
-    """Return whether `growing` looks like a claim by a consumer of release 0.8: an empty leased key
-    in a queue, and at most one lease and one counter.
-    """
-    by_kind = {operation.WhichOneof("operation"): operation for operation in growing}
-    if len(by_kind) < len(growing) or "put" not in by_kind:
-        return False
-    put = by_kind["put"].put
-    counter = by_kind.get("increment")
-    return (
-        put.lease != 0
-        and not (put.value or put.ignore_value)
-        and put.key.startswith(STEM)
-        and (counter is None or counter.increment.key.startswith(STEM))
-    )
 
 
 def _is_move(branch: Iterable[Operation], growing: list[Operation]) -> bool:

@@ -10,18 +10,11 @@ import pytest
 
 from kvorum import (
     Client,
-    InvalidRequest,
     LockLost,
     PermissionDenied,
-    Unavailable,
-    UnknownOutcome,
     unfenced,
 )
-from kvorum._core.results import PUT
-from kvorum._kv.fencing import fencing_of
 from kvorum.limits import KvorumStorage
-from kvorum_proto import command_pb2 as wire
-from kvorum_proto.levels import FENCES_LEVEL
 from tests.integration.support.released import RELEASES, installed
 from tests.kit.cluster import python_path, running_cluster
 from tests.kit.guarded import guarded_cluster
@@ -44,34 +37,6 @@ with kvorum.Client(sys.argv[1]) as kv:
         except kvorum.LockLost:
             pass
 """
-
-
-@PARTITIONS
-async def test_only_fenced_writes_need_the_level(tmp_path, partitions):
-    options = ("--partitions", partitions, "--initial-level", str(FENCES_LEVEL - 1))
-    async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
-        for key in KEYS:
-            assert await kv.counter(key, mode="pessimistic").add(2) == 2
-
-        async def transact():
-            async with kv.transaction() as t:
-                t.put("k", "1")
-
-        async with kv.lock("l") as lock, cluster.client() as operator:
-            for write in (kv.put("k", "1"), kv.put_many({"k": "1"}), transact()):
-                with pytest.raises(InvalidRequest, match=r"'kvorum cluster level 9'.*unfenced"):
-                    await write
-            # The node also rejects the fences of a client that does not check the level.
-            caller = kv._caller
-            (fences,) = fencing_of(lock).by_group(caller, caller.dispatcher.table).values()
-            key = lock.fence._key
-            put = wire.Submission(fences=fences, put=wire.Put(key=key, ignore_lease=True))
-            # The client retries until its timeout, which can expire while an attempt is in flight.
-            with pytest.raises((Unavailable, UnknownOutcome), match="requires feature level 9"):
-                await caller.command_on(key, wire.CommandBatch(submissions=[put]), PUT, 1)
-            assert await kv.get("k") is None
-            await operator.raise_level(FENCES_LEVEL)
-            await kv.put("k", "1")
 
 
 @PARTITIONS

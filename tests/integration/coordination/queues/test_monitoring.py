@@ -7,7 +7,6 @@ import ssl
 import tracemalloc
 from base64 import b64encode
 from contextlib import suppress
-from subprocess import PIPE
 
 import aiohttp
 import pytest
@@ -21,7 +20,6 @@ from kvorum_server.monitoring import queue_survey
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.kit.guarded import PASSWORD, guarded_cluster
 from tests.kit.local_node import local_node
-from tests.kit.shell import KVORUM
 from tests.simulator.scenarios.queues.steps import fail
 
 
@@ -224,20 +222,6 @@ def test_cli_pause_and_resume_of_a_misspelled_queue_print_a_note(kvorum):
     assert "mial has no jobs" in note("pause", "mial")
     assert note("resume", "mial") == ""
     assert "mial was not paused" in note("resume", "mial")
-
-
-async def test_cli_at_level_8_names_the_command_that_raises_the_level(tmp_path):
-    async with local_node(tmp_path, initial_level=8) as node:
-
-        async def run(*arguments):
-            process = await asyncio.create_subprocess_exec(
-                *KVORUM, "--endpoints", node.config.listen, "queue", *arguments, stderr=PIPE
-            )
-            return (await process.communicate())[1].decode()
-
-        assert await run("push", "mail", "job") == ""
-        for line in ("pop mail -- true", "pause mail", "push mail job --group ada"):
-            assert "run 'kvorum cluster level 9'" in await run(*line.split())
 
 
 def test_memory_of_a_list_does_not_grow_with_the_values_that_it_truncates(

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from tests.simulator.scenarios.fencing import Fencing, Pipeline, options_for_fencing
+from tests.simulator.scenarios.fencing import Fencing, Pipeline
 from tests.simulator.scenarios.run import report_of
 
 
@@ -13,7 +13,7 @@ from tests.simulator.scenarios.run import report_of
 @pytest.mark.parametrize("scenario", [Fencing, Pipeline])
 def test_scenario_fails_only_without_fences(scenario, partitions):
     def profile(options):
-        return replace(options_for_fencing(options), partitions=partitions)
+        return replace(options, partitions=partitions)
 
     for seed in range(1, 21):
         failure = report_of(seed, partial(scenario, is_fenced=False), profile=profile).failure

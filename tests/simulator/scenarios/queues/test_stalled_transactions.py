@@ -12,8 +12,6 @@ from kvorum import (
 from kvorum._core.results import DECIDED, PREPARED
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.jobs import Completion
-from kvorum._transactions.appends import appends_of
-from kvorum._transactions.parts import NewJob
 from kvorum_proto.command_pb2 import CommandBatch, Decide, JobOptions, Prepare
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import consume, now
@@ -38,9 +36,8 @@ async def prepare(kv, queue, writes, *, shares_appends):
 
 
 async def prepare_append(kv, queue, value, *, shares_appends):
-    job = NewJob(queue._keys.prefix, value, JobOptions())
-    puts = await appends_of(kv._caller, await kv._caller.table("put", None), [job], 5)
-    return await prepare(kv, queue, [{"put": put} for put in puts], shares_appends=shares_appends)
+    put = {"key": queue._keys.payload, "value": value, "sequential": True, "job": JobOptions()}
+    return await prepare(kv, queue, [{"put": put}], shares_appends=shares_appends)
 
 
 def test_stalled_append_blocks_neither_producers_nor_consumers_but_the_size():

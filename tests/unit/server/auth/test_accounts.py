@@ -17,7 +17,6 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.credentials.passwords import hash_password, verify_password
-from kvorum_proto.levels import COLON_NAMES_LEVEL
 from kvorum_server.auth.accounts import REMOVED_USERS_MAX, AccountTable
 from kvorum_server.auth.tokens import Identity, InvalidToken, make_token, read_token
 from kvorum_server.state_machine import CatalogRejection
@@ -102,14 +101,6 @@ def test_repeated_command_is_idempotent(cluster: Cluster) -> None:
     cluster.do(add_role=AddRole(name="reader"))
     assert cluster.accounts.roles["reader"].grants
     cluster.assert_rejected("user 'bob' already exists", add_user=AddUser(name="bob"))
-
-
-@pytest.mark.parametrize("kind", ["user", "role"])
-def test_name_with_a_colon_requires_its_level(kind: str) -> None:
-    table, command = AccountTable(), Submission(**{f"add_{kind}": {"name": "a:b"}})
-    with pytest.raises(CatalogRejection, match=f"not a valid {kind} name"):
-        table.change(command, 1, level=COLON_NAMES_LEVEL - 1)
-    table.change(command, 2, level=COLON_NAMES_LEVEL)
 
 
 @pytest.mark.parametrize("name", ["", " ann", "a\nb", "x" * 65])

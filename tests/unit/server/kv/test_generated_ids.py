@@ -1,7 +1,5 @@
 """The ids of sessions and leases do not repeat when log indexes do."""
 
-from dataclasses import replace
-
 import pytest
 
 from kvorum_proto.command_pb2 import Submission
@@ -20,17 +18,16 @@ OPEN = Submission(session_open={})
 GRANT = Submission(lease_grant={"ttl_ms": 5000})
 
 
-@pytest.mark.parametrize(("level", "distinct"), [(8, 1), (9, 2)])
-def test_two_leaders_generate_different_ids_at_one_index_from_level_9_on(level, distinct):
+def test_two_leaders_generate_different_ids_at_one_index():
     sessions, leases = set(), set()
     for identity in (11, 22):  # the identity seeds the machine's randomness
-        machine = bootstrap_single_node(Machine(identity, replace(CONFIG, initial_level=level)))
+        machine = bootstrap_single_node(Machine(identity, CONFIG))
         put = Submission(put={"key": b"k", "ttl_ms": 5000})
         opened, _ = machine.propose(OPEN, put)
         machine.settle()
         sessions.add(machine.answers[opened].session_open.session)
         leases.update(lease for lease, _ in machine.replica.machine._leases.above(0))
-    assert (len(sessions), len(leases)) == (distinct, distinct)
+    assert (len(sessions), len(leases)) == (2, 2)
 
 
 def test_entry_of_level_8_ignores_a_seed():

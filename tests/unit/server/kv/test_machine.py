@@ -436,7 +436,7 @@ def test_row_format_is_that_of_the_highest_level_so_far() -> None:
         machine.apply(Entry(index, 1, EntryKind.COMMANDS, 0, level, b""))
         overlay.flush()
         formats.append(MetaRow.decode(SPACE, overlay.get(MetaRow.key(SPACE)) or b"").format)
-    assert formats == [5, 6, 6]
+    assert formats == [6, 7, 7]
 
 
 def test_meta_row_of_wrong_size_is_corruption() -> None:

@@ -10,7 +10,6 @@ from kvorum_proto.command_pb2 import (
     LEASE_EXISTS,
     LIMIT_EXCEEDED,
     LOCKED,
-    UNAVAILABLE,
     CommandBatch,
     JobOptions,
     Query,
@@ -231,12 +230,11 @@ def test_invalid_command_is_not_admitted(harness, command, code):
 @pytest.mark.parametrize(
     ("disk_full_reason", "conditions", "codes"),
     [
-        (None, {"level": 8}, [UNAVAILABLE] * 3),
         ("quota", {"is_quota_only": True}, [DISK_FULL, 0, DISK_FULL]),
         ("full", {}, [DISK_FULL] * 3),
     ],
 )
-def test_admission_depends_on_level_and_space(harness, disk_full_reason, conditions, codes):
+def test_admission_depends_on_space(harness, disk_full_reason, conditions, codes):
     in_transaction = decide(TransactionPart(writes=[job_put(b"a", group=b"g")]))
     found = []
     for command in (add(b"a"), claim(1), in_transaction):

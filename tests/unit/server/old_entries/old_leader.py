@@ -1,4 +1,4 @@
-"""Appends entries of old levels, as a leader of release 0.8 does in a cluster at such a level."""
+"""Appends entries of old levels, as a leader of an earlier release does."""
 
 from kvorum_proto.command_pb2 import CommandBatch, Submission
 from kvorum_server.replica.replica import Replica

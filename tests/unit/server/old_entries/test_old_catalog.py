@@ -100,6 +100,14 @@ def test_raise_waits_for_a_leaving_member_whose_name_was_taken() -> None:
     assert catalog.machine.level == OLDEST_LEVEL
 
 
+@pytest.mark.parametrize("kind", ["user", "role"])
+def test_name_with_a_colon_is_rejected_until_the_level_is_raised(kind: str) -> None:
+    catalog, command = Catalog(old_record(8)), wire.Submission(**{f"add_{kind}": {"name": "a:b"}})
+    assert "a name with a colon is unavailable until" in catalog.do(command).error.message
+    run_maintenance(catalog)
+    assert catalog.do(command).HasField("done")
+
+
 def test_raise_gives_a_catalog_with_seven_replicas_seven_voters() -> None:
     catalog = Catalog(old_record(5, nodes=7))
     assert sum(seat.voter for seat in catalog.machine.placement(CATALOG_GROUP).seats) == 5

@@ -39,7 +39,7 @@ def test_log_has_the_recorded_results_and_rows(name: str) -> None:
     assert LOGS[name](RestartingPartition).digests == DIGESTS[name]
 
 
-@pytest.mark.parametrize("level", range(1, 8))
+@pytest.mark.parametrize("level", range(1, 9))
 def test_current_rules_differ_from_those_of_each_old_level(level: int) -> None:
     name = f"seed {level}"  # the seed is also the level
     assert LOGS[name](Partition).digests != DIGESTS[name]

@@ -2,8 +2,7 @@
 
 from kvorum_proto.command_pb2 import HashState, Submission
 from kvorum_proto.levels import OLDEST_LEVEL
-from kvorum_server.replica.state_check import StateCheckResult
-from kvorum_server.state_machine import HASH_FORMAT, PREVIOUS_HASH_FORMAT
+from kvorum_server.state_machine import HASH_FORMAT
 from tests.unit.server.multigroup.manager_setup import Trio, put, trio
 from tests.unit.server.old_entries.old_leader import append_at_level
 
@@ -20,14 +19,6 @@ def with_request_id(command: Submission, name: bytes) -> Submission:
     return command
 
 
-def checked(cluster: Trio, hash_format: int) -> StateCheckResult:
-    commit(cluster, OLDEST_LEVEL, Submission(hash_state=HashState(format=hash_format)))
-    cluster.tick(60)
-    result = cluster.machines[0].replica.state_check.last_result
-    assert result is not None
-    return result
-
-
 def test_each_entry_gets_the_rules_of_its_level_as_levels_fall_and_rise() -> None:
     cluster = trio()
     for level in (2, 3, 8, 1):  # below level 3, a request id does not prevent a second run
@@ -38,13 +29,14 @@ def test_each_entry_gets_the_rules_of_its_level_as_levels_fall_and_rise() -> Non
         assert [machine.value(key) for key in (b"2", b"3", b"8", b"1")] == [b"2", b"1", b"1", b"2"]
 
 
-def test_replicas_abstain_from_the_previous_hash_only_while_a_wording_may_differ() -> None:
+def test_request_for_an_older_hash_format_starts_no_check() -> None:
+    """A replica of an earlier release would compute that format, and so have another hash."""
     cluster = trio()
-    commit(cluster, 4, put(b"key"))
-    assert checked(cluster, PREVIOUS_HASH_FORMAT).agreed is not None
-    rejected = Submission(put={"key": b"absent", "ignore_value": True})
-    commit(cluster, 4, with_request_id(rejected, b"id"))
-    previous = checked(cluster, PREVIOUS_HASH_FORMAT)
-    assert (previous.differing, previous.missing) == ((), (1, 2, 3))
-    current = checked(cluster, HASH_FORMAT)
-    assert (current.differing, current.missing) == ((), ())
+    for hash_format, is_checked in ((HASH_FORMAT - 1, False), (HASH_FORMAT, True)):
+        commit(cluster, OLDEST_LEVEL - 1, Submission(hash_state=HashState(format=hash_format)))
+        cluster.tick(60)
+        checks = [machine.replica.state_check for machine in cluster.machines]
+        assert [check.index != 0 for check in checks] == [is_checked] * 3
+    result = checks[0].last_result
+    assert result is not None
+    assert (result.differing, result.missing) == ((), ())

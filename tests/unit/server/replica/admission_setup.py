@@ -1,6 +1,5 @@
 """Takes commands through the checks of admission, without a replica."""
 
-from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config.options import Config
 from kvorum_server.events import Proposed
 from kvorum_server.replica.admission.checks import check_commands, mark_yielding
@@ -16,11 +15,10 @@ def admit(
     machine: StateMachine,
     disk_full_reason: str | None,
     *,
-    level: int = FEATURE_LEVEL,
     log_time: int = 0,
     is_quota_only: bool = False,
 ) -> Admitted:
     parsed = parse(Proposed(CLIENT, GROUP, ids, commands), Config(), None)
     mark_yielding(parsed, machine, log_time)
-    check_commands(parsed, machine, level, disk_full_reason, is_quota_only=is_quota_only)
+    check_commands(parsed, machine, disk_full_reason, is_quota_only=is_quota_only)
     return parsed.admitted()

@@ -4,6 +4,7 @@ import dataclasses
 
 import pytest
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, CommittedEntry
 from kvorum_server.events import Received
 from kvorum_server.peers.handshake import HandshakeRejected, LocalNode, validate_hello
@@ -78,7 +79,9 @@ def test_handshake_compares_committed_entries(field, index_ahead, ahead, is_reje
     core = cluster_with_writes().machines[0].replica.consensus
     if is_compacted:
         core.compact(core.commit)
-    own = LocalNode("n1", 1, 1, 1, b"hash", Bootstrap(cluster_id=b"c" * 16), cores={GROUP: core})
+    own = LocalNode(
+        "n1", 1, 1, FEATURE_LEVEL, b"hash", Bootstrap(cluster_id=b"c" * 16), cores={GROUP: core}
+    )
     hello = dataclasses.replace(own, name="n2", identity=2).hello()
     (entry,) = hello.committed
     assert entry == CommittedEntry(

@@ -184,15 +184,6 @@ def test_hash_ignores_the_text_of_errors_but_not_their_codes() -> None:
     assert with_stored_errors(*codes).hash() != original
 
 
-def test_hash_with_error_text_covers_the_rows_as_they_are_stored() -> None:
-    state = with_stored_errors()
-    hasher = StateHasher(index=1, view=state.engine.snapshot(), space=1, with_error_text=True)
-    assert (
-        hasher.advance(1000) == sum(row_hash(*row) for row in shared_rows(state.engine, 1)) % 2**64
-    )
-    assert hasher.has_hashed_error_text
-
-
 def test_request_for_a_hash_gets_its_own_entry() -> None:
     batcher = Batcher(CONFIG, lambda lease: 0, lambda transaction: 0)
     for command in (put(b"a"), wire.Submission(hash_state={"format": 3}), put(b"b")):
