@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PeerHello(_message.Message):
-    __slots__ = ("wire_version_min", "wire_version_max", "cluster_id", "identity", "boot", "supported_level", "name", "initial_cluster_hash", "fresh", "process", "address", "joining", "log_end", "recovered_end", "zone", "weight", "choices", "expected_peer", "keeps_stream", "removal", "initial_level", "accepts_plaintext", "committed", "restored")
+    __slots__ = ("wire_version_min", "wire_version_max", "cluster_id", "identity", "boot", "supported_level", "name", "initial_cluster_hash", "fresh", "process", "address", "joining", "log_end", "recovered_end", "zone", "weight", "choices", "expected_peer", "keeps_stream", "removal", "initial_level", "accepts_plaintext", "committed", "restored", "recovered_from", "is_starting")
     class ChoicesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -40,6 +40,8 @@ class PeerHello(_message.Message):
     ACCEPTS_PLAINTEXT_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
+    RECOVERED_FROM_FIELD_NUMBER: _ClassVar[int]
+    IS_STARTING_FIELD_NUMBER: _ClassVar[int]
     wire_version_min: int
     wire_version_max: int
     cluster_id: bytes
@@ -64,7 +66,9 @@ class PeerHello(_message.Message):
     accepts_plaintext: bool
     committed: _containers.RepeatedCompositeFieldContainer[CommittedEntry]
     restored: bool
-    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: _Optional[bool] = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: _Optional[bool] = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: _Optional[bool] = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: _Optional[bool] = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., restored: _Optional[bool] = ...) -> None: ...
+    recovered_from: bytes
+    is_starting: bool
+    def __init__(self, wire_version_min: _Optional[int] = ..., wire_version_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., boot: _Optional[int] = ..., supported_level: _Optional[int] = ..., name: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., fresh: _Optional[bool] = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., joining: _Optional[bool] = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., recovered_end: _Optional[_Union[LogPosition, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., choices: _Optional[_Mapping[str, str]] = ..., expected_peer: _Optional[str] = ..., keeps_stream: _Optional[bool] = ..., removal: _Optional[str] = ..., initial_level: _Optional[int] = ..., accepts_plaintext: _Optional[bool] = ..., committed: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., restored: _Optional[bool] = ..., recovered_from: _Optional[bytes] = ..., is_starting: _Optional[bool] = ...) -> None: ...
 
 class CommittedEntry(_message.Message):
     __slots__ = ("group", "index", "term", "stamp")

@@ -59,6 +59,7 @@ class LocalMember:
         self._random_bits = random_bits
         self._process = random_bits(64)
         self._has_made_bootstrap = False
+        self._is_starting = True
         self.joins = parse_addresses(config.join)
         """Addresses of members of the running cluster that this node should join."""
         self._must_join = ""
@@ -118,6 +119,12 @@ class LocalMember:
         elif not self.is_joining:
             check_first_start(self._config, self._initial_cluster)
 
+    def note_leaders(self) -> None:
+        """Record whether a replica has a leader. Call this periodically."""
+        if self._is_starting:
+            replicas = self._manager.replicas.values()
+            self._is_starting = not any(one.consensus.has_leader_contact for one in replicas)
+
     # --- Used by peer streams ---
 
     def introduction(self) -> LocalNode:
@@ -154,6 +161,7 @@ class LocalMember:
             ),
             level=directory.level,
             accepts_plaintext=config.accepts_plaintext,
+            is_starting=self._is_starting,
             initial_level=config.initial_level and max(OLDEST_LEVEL, config.initial_level),
             cores={group: replica.consensus for group, replica in manager.replicas.items()},
         )

@@ -398,6 +398,7 @@ class NodeCore:
 
     def _run_periodic_checks(self, now: float) -> None:
         self._check_disk()
+        self.member.note_leaders()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()
             self._log_space()

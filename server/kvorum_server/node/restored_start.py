@@ -1,27 +1,31 @@
-"""The first start of the node on which a cluster was restored.
+"""The steps of a node's startup that keep a restored cluster and its predecessor from both serving.
 
-The node has the data, but no log yet. As in any bootstrap, it waits until all other members are
-empty, and then creates the bootstrap record with their identities. The restored cluster therefore
-never serves while one of its members still takes part in the old cluster.
+The node on which a cluster was restored has the data, but no log yet. As in any bootstrap, it waits
+until all other members are empty, and then creates the bootstrap record with their identities. The
+restored cluster therefore never serves while one of its members still takes part in the old one.
+
+A node that the restore has omitted queries its members before it listens, and exits if it finds
+the restored cluster.
 """
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
 
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello, PendingRestore
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.initial_cluster import InitialCluster
 from kvorum_server.config.options import Config
+from kvorum_server.node.local_member import LocalMember
 from kvorum_server.node.restored_log import write_restored_log
 from kvorum_server.peers.codec import MalformedFrame, parse_frame
-from kvorum_server.peers.handshake import RESET_REMEDY, WIRE_VERSION
+from kvorum_server.peers.handshake import RESET_REMEDY, WIRE_VERSION, supersedes
 from kvorum_server.peers.peer_connections import EXCHANGE, HELLO_SECONDS_MAX
 from kvorum_server.storage.data_directory import LOG_DIRECTORY, is_log, state_owner
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.pending_restore import FILE, delete_pending, read_pending
 from kvorum_server.transport.node_tls import NodeDialler
-from kvorum_server.types import OperatorLog
+from kvorum_server.types import Contact, OperatorLog
 
 RETRY_SECONDS = 0.25
 
@@ -58,6 +62,40 @@ async def complete_restore(config: Config, dialler: NodeDialler, log: OperatorLo
     return False
 
 
+async def check_not_omitted(member: LocalMember, config: Config, dialler: NodeDialler) -> bool:
+    """Raise ConfigError if a member serves a restored or recovered cluster, and no member serves
+    this node's cluster. Otherwise return True.
+    """
+    own = member.introduction().hello()
+    if own.fresh:
+        return True
+    contacts = [contact for contact in member.contacts(connected=0) if contact.name]
+    queries = [asyncio.create_task(_hello_of(one, config, dialler)) for one in contacts]
+    restored = None
+    try:
+        async for query in asyncio.as_completed(queries):
+            with suppress(NotReady):
+                hello = await query
+                # A mistaken restore must not stop a serving cluster, even in a rolling restart.
+                if hello.cluster_id == own.cluster_id and not hello.is_starting:
+                    return True
+                if supersedes(hello, own):
+                    restored = hello
+    finally:
+        for query in queries:
+            query.cancel()
+        await asyncio.gather(*queries, return_exceptions=True)
+    if restored is not None:
+        raise ConfigError(
+            f"{restored.name} serves the restored or recovered cluster "
+            f"{restored.cluster_id.hex()}, but {config.data} has the data of cluster "
+            f"{own.cluster_id.hex()}; to join the new cluster, run `kvorum-server reset` here and "
+            f"`kvorum member add {own.name} {own.address}`; to continue the old one instead, stop "
+            "the nodes of the new one first"
+        )
+    return True
+
+
 async def _add_identities(
     pending: PendingRestore, config: Config, dialler: NodeDialler, log: OperatorLog
 ) -> None:
@@ -75,7 +113,8 @@ async def _add_identities(
 
     async def is_ready(member: InitialMember) -> bool:
         try:
-            hello = await _hello_of(member, config, dialler)
+            contact = Contact(member.address, member.name)
+            hello = await _hello_of(contact, config, dialler, is_restored=True)
             _check_empty(member, hello, bootstrap)
         except NotReady as error:
             if reasons.get(member.name) != str(error):
@@ -90,12 +129,14 @@ async def _add_identities(
         await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _hello_of(member: InitialMember, config: Config, dialler: NodeDialler) -> PeerHello:
+async def _hello_of(
+    member: Contact, config: Config, dialler: NodeDialler, *, is_restored: bool = False
+) -> PeerHello:
     own = PeerHello(
         wire_version_min=WIRE_VERSION,
         wire_version_max=WIRE_VERSION,
         name=config.name,
-        restored=True,
+        restored=is_restored,
         # With this name, a node of any release replies with its hello and opens no stream.
         expected_peer="(any empty node)",
     )

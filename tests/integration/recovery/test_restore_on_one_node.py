@@ -9,7 +9,7 @@ import signal
 
 import pytest
 
-from kvorum import KvorumError
+from kvorum import AsyncClient, KvorumError
 from kvorum_server.storage.pending_restore import read_pending
 from tests.kit.cluster import (
     Cluster,
@@ -174,6 +174,72 @@ async def test_forgotten_nodes_are_reported_and_keep_their_data(tmp_path):
         reset(*forgotten)
         cluster.start()
         await check_restored(cluster)
+
+
+async def restore_alone(cluster):
+    """Restore and start the first node as a cluster of its own."""
+    first = cluster.nodes[0]
+    restore(first, f"--initial-cluster=n1={first.address}")
+    await serve(first)
+
+
+async def serve(*nodes):
+    """Start `nodes`, and wait until they accept a write."""
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        async with AsyncClient(node.address, timeout=30) as kv:
+            await kv.put("key/0", "0")
+
+
+async def test_omitted_majority_exits_until_the_restored_node_stops(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        first, second, third = cluster.nodes
+        cluster.end()
+        await restore_alone(cluster)
+        second.start()
+        third.start()
+        assert (second.wait(), third.wait()) == (2, 2)
+        assert "n1 serves the restored or recovered cluster" in third.log
+
+        # A peer that only listens, without a quorum, does not serve the old cluster.
+        first.end()
+        second.start()
+        async with AsyncClient(second.address, timeout=30) as kv:
+            await eventually(lambda: responds(kv, second), "n2 listens")
+        await serve(first)
+        third.start()
+        assert third.wait() == 2
+
+        first.end()
+        await serve(third)
+        async with AsyncClient(third.address) as kv:
+            assert await kv.get("later")
+
+
+async def responds(kv, node):
+    await asyncio.sleep(0.05)
+    with contextlib.suppress(KvorumError):
+        return await kv.status(node.address, timeout=1)
+
+
+async def test_mistaken_restore_raises_an_alarm_and_allows_a_rolling_restart(tmp_path):
+    async with saved_cluster(tmp_path) as cluster:
+        first, *others = cluster.nodes
+        first.end()
+        await restore_alone(cluster)
+        for node in others:
+            node.end()
+            await serve(node)
+        async with AsyncClient(others[0].address) as kv:
+            assert await kv.get("later")
+
+            async def alarms():
+                await asyncio.sleep(0.05)
+                return (await kv.status(others[0].address)).alarms
+
+            await eventually(alarms, "n2 raises the alarm")
+            assert (await alarms())[0].startswith("n1 was restored from a backup")
 
 
 async def test_second_restored_node_can_be_reset(tmp_path):

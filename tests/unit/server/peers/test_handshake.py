@@ -6,7 +6,13 @@ import pytest
 
 from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, LogPosition, PeerHello
-from kvorum_server.peers.handshake import HandshakeRejected, LocalNode, NotExpected, validate_hello
+from kvorum_server.peers.handshake import (
+    HandshakeRejected,
+    LocalNode,
+    NotExpected,
+    supersedes,
+    validate_hello,
+)
 from kvorum_server.types import Contact
 
 HASH = b"h" * 16
@@ -39,6 +45,20 @@ def hello(own: LocalNode = MEMBER, **changes: object) -> PeerHello:
 def test_members_and_fresh_nodes_are_accepted(own: LocalNode, other: LocalNode) -> None:
     validate_hello(own, hello(other))
     assert hello(other).fresh == (other.bootstrap is None)
+
+
+def test_only_a_later_restored_cluster_supersedes_a_member() -> None:
+    original = PeerHello(cluster_id=b"a")
+    first = PeerHello(cluster_id=b"b", recovered_from=b"a")
+    second = PeerHello(cluster_id=b"c", recovered_from=b"b")
+    assert supersedes(first, original)
+    assert supersedes(second, original)
+    assert supersedes(second, first)
+    # At its first start, a recovered node still lists the old members, which may be running.
+    assert not supersedes(first, second)
+    assert not supersedes(first, first)
+    assert not supersedes(PeerHello(cluster_id=b"unrelated"), original)
+    assert not supersedes(first, PeerHello(fresh=True))
 
 
 def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
