@@ -24,7 +24,7 @@ class StatusRequest(_message.Message):
     def __init__(self, activity: _Optional[bool] = ...) -> None: ...
 
 class GroupStatus(_message.Message):
-    __slots__ = ("group", "replica", "role", "term", "leader", "commit", "applied", "log_first", "log_last", "checkpoint", "revision", "compacted_revision", "log_time", "sessions", "lag", "rebuilding", "compared_index", "compared_log_time", "comparison", "differs", "replicas", "waiting", "leases", "write_quorum", "election_quorum", "transactions", "log_bytes", "backup_at", "oldest_transaction_ms", "spare_voters", "history_since", "history_bytes", "undo_budget_bytes", "undo_age_seconds", "undo_reach_seconds", "expiry_lag_ms")
+    __slots__ = ("group", "replica", "role", "term", "leader", "commit", "applied", "log_first", "log_last", "checkpoint", "revision", "compacted_revision", "log_time", "sessions", "lag", "rebuilding", "compared_index", "compared_log_time", "comparison", "differs", "replicas", "waiting", "leases", "write_quorum", "election_quorum", "transactions", "log_bytes", "backup_at", "oldest_transaction_ms", "spare_voters", "history_since", "history_bytes", "undo_budget_bytes", "undo_age_seconds", "undo_reach_seconds", "expiry_lag_ms", "awaits_copy")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,7 @@ class GroupStatus(_message.Message):
     UNDO_AGE_SECONDS_FIELD_NUMBER: _ClassVar[int]
     UNDO_REACH_SECONDS_FIELD_NUMBER: _ClassVar[int]
     EXPIRY_LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    AWAITS_COPY_FIELD_NUMBER: _ClassVar[int]
     group: int
     replica: int
     role: str
@@ -97,7 +98,8 @@ class GroupStatus(_message.Message):
     undo_age_seconds: float
     undo_reach_seconds: float
     expiry_lag_ms: int
-    def __init__(self, group: _Optional[int] = ..., replica: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., log_first: _Optional[int] = ..., log_last: _Optional[int] = ..., checkpoint: _Optional[int] = ..., revision: _Optional[int] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ..., sessions: _Optional[int] = ..., lag: _Optional[int] = ..., rebuilding: _Optional[bool] = ..., compared_index: _Optional[int] = ..., compared_log_time: _Optional[int] = ..., comparison: _Optional[str] = ..., differs: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., waiting: _Optional[str] = ..., leases: _Optional[int] = ..., write_quorum: _Optional[int] = ..., election_quorum: _Optional[int] = ..., transactions: _Optional[int] = ..., log_bytes: _Optional[int] = ..., backup_at: _Optional[float] = ..., oldest_transaction_ms: _Optional[int] = ..., spare_voters: _Optional[int] = ..., history_since: _Optional[float] = ..., history_bytes: _Optional[int] = ..., undo_budget_bytes: _Optional[int] = ..., undo_age_seconds: _Optional[float] = ..., undo_reach_seconds: _Optional[float] = ..., expiry_lag_ms: _Optional[int] = ...) -> None: ...
+    awaits_copy: bool
+    def __init__(self, group: _Optional[int] = ..., replica: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., log_first: _Optional[int] = ..., log_last: _Optional[int] = ..., checkpoint: _Optional[int] = ..., revision: _Optional[int] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ..., sessions: _Optional[int] = ..., lag: _Optional[int] = ..., rebuilding: _Optional[bool] = ..., compared_index: _Optional[int] = ..., compared_log_time: _Optional[int] = ..., comparison: _Optional[str] = ..., differs: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., waiting: _Optional[str] = ..., leases: _Optional[int] = ..., write_quorum: _Optional[int] = ..., election_quorum: _Optional[int] = ..., transactions: _Optional[int] = ..., log_bytes: _Optional[int] = ..., backup_at: _Optional[float] = ..., oldest_transaction_ms: _Optional[int] = ..., spare_voters: _Optional[int] = ..., history_since: _Optional[float] = ..., history_bytes: _Optional[int] = ..., undo_budget_bytes: _Optional[int] = ..., undo_age_seconds: _Optional[float] = ..., undo_reach_seconds: _Optional[float] = ..., expiry_lag_ms: _Optional[int] = ..., awaits_copy: _Optional[bool] = ...) -> None: ...
 
 class ReplicaStatus(_message.Message):
     __slots__ = ("replica", "identity", "role", "matched", "heard")

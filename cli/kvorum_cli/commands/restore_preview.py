@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from kvorum_cli.calls import call
-from kvorum_cli.commands.backup_text import items_text
+from kvorum_cli.commands.backup_text import items_text, partitioning_warnings
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.commands.restore_process import Options
 from kvorum_cli.commands.restore_source import Source
@@ -44,6 +44,8 @@ def preview(source: Source) -> None:
         write_note(f"warning: the backup was {omission}; the new cluster would lack those keys")
     loss = _loss(contents, state)
     _check_partitions(header, options, loss)
+    for warning in partitioning_warnings(header.partitions, options.partitions or 1):
+        write_note(warning)
     time = state.time if state else datetime.fromtimestamp(header.created_ms / 1000, UTC)
     if settings().json:
         write_json(

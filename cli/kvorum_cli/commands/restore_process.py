@@ -25,6 +25,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO
 
+from kvorum_cli.commands.backup_text import partitioning_warnings
 from kvorum_cli.commands.progress import Show
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name
@@ -266,6 +267,7 @@ def _restore(options: Options, target: list[str], progress: Callable[[int], None
         for line in stderr_text.splitlines()
         if line.startswith(SERVER_PREFIX)
     )
+    warnings += partitioning_warnings(result["file_partitions"], result["partitions"])
     return Restored(
         data=Path(result["data"]),
         names=(result["name"],),

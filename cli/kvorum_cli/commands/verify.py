@@ -28,8 +28,8 @@ VERIFY_SECONDS = 60.0
     """,
 )
 def verify() -> None:
-    """Exits with 3 if replicas differ, with 8 if too few replicas responded, and with 9 if no
-    responding node has a replica of some partition.
+    """Exits with 3 if replicas differ, with 8 if too few replicas responded or a restore has not
+    been copied to a second node, and with 9 if no responding node has a replica of some partition.
     """
     timeout = max(VERIFY_SECONDS, settings().timeout_seconds)
 
@@ -60,5 +60,6 @@ def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> Non
         raise Stop(
             Exit.UNDECIDED,
             f"cannot verify that the replicas of group {', '.join(undecided)} store the same "
-            "data, because too few replicas responded; 'kvorum status' shows which nodes are down",
+            "data, because too few replicas responded; 'kvorum status' shows which nodes are down "
+            "or still receive data",
         )

@@ -104,7 +104,7 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
         if not tolerance.failures:
             print("do not restart a node now:", tolerance.text)
     """
-    unavailable = _missing_partitions(cluster)
+    unavailable = set(_missing_partitions(cluster))
     spares = []
     stateless = _groups_without_state(cluster)
     stalled = {
@@ -114,7 +114,7 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
     }
     for group, state, leader in _voters(cluster):
         if leader is None or group in stateless:
-            unavailable.append(group)
+            unavailable.add(group)
             continue
         spares.append(max(0, len(set(state.alive) - stalled) - state.needed))
         # Only the leader's own count includes broken links and both halves of a joint
@@ -135,8 +135,11 @@ fault_tolerance_of.__module__ = "kvorum"
 
 
 def _missing_partitions(cluster: ClusterStatus) -> list[int]:
+    """Return the partitions of which no responding node has data."""
     known = {partition.group for node in cluster.nodes for partition in node.partitions}
-    return sorted(known - _replicas(cluster.nodes).keys())
+    # A new replica knows no voter until it has received its first snapshot.
+    held = {group for group, state, _ in _voters(cluster) if state.names}
+    return sorted(known - held)
 
 
 def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
@@ -228,6 +231,7 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
     """
     leaderless: dict[Voters, list[int]] = defaultdict(list)
     fragile: dict[Voters, list[int]] = defaultdict(list)
+    missing_groups = _missing_partitions(cluster)
     stateless = _groups_without_state(cluster)
     if stateless:
         yield Problem(
@@ -239,18 +243,20 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
             "--force-new-cluster --also OTHER_DIR'",
         )
     for group, state, leader in _voters(cluster):
-        if group in stateless:
+        if group in stateless or group in missing_groups:
             continue
         if leader is None:
             leaderless[state].append(group)
         # A group whose voters all respond is not reported, even if it tolerates no failure.
         elif len(state.alive) <= state.needed and state.alive != state.names:
             fragile[state].append(group)
-    if groups := _missing_partitions(cluster):
+    if missing_groups:
         yield Problem(
             "critical",
-            f"no responding node holds {_partitions(groups)}; reads and writes are unavailable",
-            "start the missing nodes; if they are lost, see docs/operate/repair.md",
+            f"no responding node holds {_partitions(missing_groups)}; reads and writes are "
+            "unavailable",
+            "start the missing nodes; if a restored node was lost before it had sent its data, "
+            "repeat the restore; otherwise see docs/operate/repair.md",
         )
     for state, groups in leaderless.items():
         yield _leaderless(state, groups)

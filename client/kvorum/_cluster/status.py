@@ -69,6 +69,7 @@ def _group(message: wire.GroupStatus) -> GroupStatus:
         undo_budget_bytes=message.undo_budget_bytes,
         undo_age_seconds=message.undo_age_seconds,
         undo_reach_seconds=message.undo_reach_seconds,
+        awaits_copy=message.awaits_copy,
         spare_voters=message.spare_voters if message.HasField("spare_voters") else None,
     )
 
@@ -313,6 +314,12 @@ async def compare_states(
         to_query: dict[str, set[tuple[int, int, int]]] = {}
         is_waiting = False
         for group, (endpoint, name, replica) in leaders.items():
+            if replica.awaits_copy:
+                # The only replica would equal itself, so wait for the copy.
+                if loop.time() >= deadline:
+                    finding = f"only {name} has the restored data, which is still being copied"
+                    found[group] = StateComparison(group, name, False, finding, has_quorum=False)
+                continue
             term, log_end = queried.get(group, (0, 0))
             if term != replica.term:
                 queried[group] = (replica.term, replica.log_last)

@@ -62,7 +62,8 @@ class StateComparison:
         finding: One line with the compared log index, the verdict, the hash of the majority's data,
             and the replicas that differ or did not respond. An example is `"entry 7: equal
             (5f3a9c0e12b4d6ab)"`.
-        has_quorum: False if too few replicas responded for a conclusive result.
+        has_quorum: False if too few replicas responded for a conclusive result, or if only the
+            restored node had the data at the deadline.
     """
 
     group: int

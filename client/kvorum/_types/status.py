@@ -162,6 +162,8 @@ class GroupStatus:
     """An estimate of how far back undo can reach. It is less than `undo_age_seconds` if the history
     of that period would exceed `undo_budget_bytes`.
     """
+    awaits_copy: bool = False
+    """Whether the group was restored on one node, and no second voter has its data yet."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -316,6 +316,7 @@ def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitne
         oldest_transaction_ms=0 if since is None else max(0, replica.log_time - since),
         log_bytes=status.log_bytes,
         backup_at=backup_at,
+        awaits_copy=replica.awaits_first_copy,
         spare_voters=_spare_voters(replica, status, fitness)
         if status.role.value == "leader"
         else None,

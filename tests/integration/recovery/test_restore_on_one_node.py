@@ -9,7 +9,7 @@ import signal
 
 import pytest
 
-from kvorum import AsyncClient, KvorumError
+from kvorum import AsyncClient, KvorumError, problems_of
 from kvorum_server.storage.pending_restore import read_pending
 from tests.kit.cluster import (
     Cluster,
@@ -94,7 +94,9 @@ async def test_other_nodes_receive_the_data(tmp_path, nodes, partitions):
         revisions = []
         for _ in range(2):
             cluster.end()
-            assert cluster.initial.split(",")[0] in restore(last)
+            report = restore(last)
+            assert cluster.initial.split(",")[0] in report
+            assert "stop working" not in report
             reset(*others)
             cluster.start()
             revisions.append(await check_restored(cluster))
@@ -119,9 +121,18 @@ async def test_partition_rejects_writes_until_it_has_a_second_copy(tmp_path):
             assert not (await kv.membership()).settled
             with pytest.raises(KvorumError, match="still being copied"):
                 await kv.put("key", "on one disk", timeout=3)
+            _, partition = await kv.compare_states(timeout=2)
+            assert not partition.has_quorum
+            assert partition.finding.startswith("only n1 has the restored data")
+            cluster.nodes[0].kill()
+            problems = problems_of(await kv.cluster_status())
+            (problem,) = (one for one in problems if "partition 1" in one.text)
+            assert problem.text.startswith("no responding node holds partition 1")
+            assert "repeat the restore" in problem.remedy
         cluster.end()
         cluster.start()
         async with cluster.client() as kv:
+            assert all(one.has_quorum for one in await kv.compare_states())
             assert await kv.count(prefix="large/") == 20
 
 
@@ -382,7 +393,8 @@ async def test_outdated_final_backup_cannot_change_the_partitions(tmp_path, is_r
                 await kv.resume_writes()
         cluster.end()
         if not is_resumed:
-            restore(node, "--partitions=2")
+            assert "etcd's clients" in restore(node, "--partitions=2", "--dry-run")
+            assert "etcd's clients" in restore(node, "--partitions=2")
             restore(node, "--partitions=3")
             cluster.start()
             async with cluster.client() as kv:
