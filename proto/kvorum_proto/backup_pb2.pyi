@@ -47,20 +47,26 @@ class BackupOmissions(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BackupUsers(_message.Message):
-    __slots__ = ("enabled", "users", "roles", "last_number", "revoked_certificates", "kept_owners")
+    __slots__ = ("enabled", "users", "roles", "last_number", "revoked_certificates", "kept_owners", "removed_names", "cluster_id", "version")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     LAST_NUMBER_FIELD_NUMBER: _ClassVar[int]
     REVOKED_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     KEPT_OWNERS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_NAMES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     users: _containers.RepeatedCompositeFieldContainer[_command_pb2.User]
     roles: _containers.RepeatedCompositeFieldContainer[_command_pb2.Role]
     last_number: int
     revoked_certificates: _containers.RepeatedCompositeFieldContainer[_command_pb2.RevokedCertificate]
     kept_owners: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, enabled: _Optional[bool] = ..., users: _Optional[_Iterable[_Union[_command_pb2.User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ..., last_number: _Optional[int] = ..., revoked_certificates: _Optional[_Iterable[_Union[_command_pb2.RevokedCertificate, _Mapping]]] = ..., kept_owners: _Optional[_Iterable[int]] = ...) -> None: ...
+    removed_names: _containers.RepeatedScalarFieldContainer[str]
+    cluster_id: bytes
+    version: int
+    def __init__(self, enabled: _Optional[bool] = ..., users: _Optional[_Iterable[_Union[_command_pb2.User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[_command_pb2.Role, _Mapping]]] = ..., last_number: _Optional[int] = ..., revoked_certificates: _Optional[_Iterable[_Union[_command_pb2.RevokedCertificate, _Mapping]]] = ..., kept_owners: _Optional[_Iterable[int]] = ..., removed_names: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[bytes] = ..., version: _Optional[int] = ...) -> None: ...
 
 class BackupGroup(_message.Message):
     __slots__ = ("group", "revision", "compacted_revision", "index", "term", "log_time")

@@ -1333,8 +1333,10 @@ class MembersQuery(_message.Message):
     def __init__(self) -> None: ...
 
 class UsersQuery(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("only_removed_names",)
+    ONLY_REMOVED_NAMES_FIELD_NUMBER: _ClassVar[int]
+    only_removed_names: bool
+    def __init__(self, only_removed_names: _Optional[bool] = ...) -> None: ...
 
 class BackupHeaderQuery(_message.Message):
     __slots__ = ()
@@ -1726,16 +1728,18 @@ class MembersResult(_message.Message):
     def __init__(self, members: _Optional[_Iterable[_Union[MemberInfo, _Mapping]]] = ..., level: _Optional[int] = ..., expected: _Optional[_Iterable[_Union[ExpectedMember, _Mapping]]] = ..., placements: _Optional[_Iterable[_Union[Placement, _Mapping]]] = ..., reports: _Optional[_Iterable[_Union[GroupReport, _Mapping]]] = ..., replicas: _Optional[int] = ...) -> None: ...
 
 class UsersResult(_message.Message):
-    __slots__ = ("enabled", "users", "roles", "revoked_certificates")
+    __slots__ = ("enabled", "users", "roles", "revoked_certificates", "removed_names")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     REVOKED_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_NAMES_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     users: _containers.RepeatedCompositeFieldContainer[User]
     roles: _containers.RepeatedCompositeFieldContainer[Role]
     revoked_certificates: _containers.RepeatedCompositeFieldContainer[RevokedCertificate]
-    def __init__(self, enabled: _Optional[bool] = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., revoked_certificates: _Optional[_Iterable[_Union[RevokedCertificate, _Mapping]]] = ...) -> None: ...
+    removed_names: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, enabled: _Optional[bool] = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., revoked_certificates: _Optional[_Iterable[_Union[RevokedCertificate, _Mapping]]] = ..., removed_names: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "message", "leader", "oldest_revision", "retry_after_ms", "log_time", "has_yielded", "rule", "fence")

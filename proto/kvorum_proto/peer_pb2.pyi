@@ -126,16 +126,26 @@ class Bootstrap(_message.Message):
     def __init__(self, cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[InitialMember, _Mapping]]] = ..., partitions: _Optional[int] = ..., replicas: _Optional[int] = ..., protocol: _Optional[str] = ..., initial_cluster_hash: _Optional[bytes] = ..., settings: _Optional[_Mapping[str, int]] = ..., recovered_from: _Optional[bytes] = ..., write_quorum: _Optional[int] = ..., users: _Optional[_Union[_backup_pb2.BackupUsers, _Mapping]] = ..., level: _Optional[int] = ..., restored_on: _Optional[int] = ...) -> None: ...
 
 class PendingRestore(_message.Message):
-    __slots__ = ("bootstrap", "ends", "is_complete", "old_directory")
+    __slots__ = ("bootstrap", "ends", "is_complete", "old_directory", "old_access")
     BOOTSTRAP_FIELD_NUMBER: _ClassVar[int]
     ENDS_FIELD_NUMBER: _ClassVar[int]
     IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     OLD_DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    OLD_ACCESS_FIELD_NUMBER: _ClassVar[int]
     bootstrap: Bootstrap
     ends: _containers.RepeatedCompositeFieldContainer[CommittedEntry]
     is_complete: bool
     old_directory: str
-    def __init__(self, bootstrap: _Optional[_Union[Bootstrap, _Mapping]] = ..., ends: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., is_complete: _Optional[bool] = ..., old_directory: _Optional[str] = ...) -> None: ...
+    old_access: OldAccess
+    def __init__(self, bootstrap: _Optional[_Union[Bootstrap, _Mapping]] = ..., ends: _Optional[_Iterable[_Union[CommittedEntry, _Mapping]]] = ..., is_complete: _Optional[bool] = ..., old_directory: _Optional[str] = ..., old_access: _Optional[_Union[OldAccess, _Mapping]] = ...) -> None: ...
+
+class OldAccess(_message.Message):
+    __slots__ = ("users", "recovered_from")
+    USERS_FIELD_NUMBER: _ClassVar[int]
+    RECOVERED_FROM_FIELD_NUMBER: _ClassVar[int]
+    users: _backup_pb2.BackupUsers
+    recovered_from: bytes
+    def __init__(self, users: _Optional[_Union[_backup_pb2.BackupUsers, _Mapping]] = ..., recovered_from: _Optional[bytes] = ...) -> None: ...
 
 class InitialMember(_message.Message):
     __slots__ = ("identity", "name", "address", "zone", "weight")

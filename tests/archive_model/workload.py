@@ -74,7 +74,7 @@ class Administrator:
         if any(user.name == name for user in (await kv.accounts()).users):
             await kv.remove_user(name, keep_keys=False)
         else:
-            await kv.add_user(name)
+            await kv.add_user(name, reuse_name=True)
 
     async def _add_role(self, kv):
         name = f"role{next(self._numbers)}"

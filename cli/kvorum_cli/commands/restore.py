@@ -8,7 +8,7 @@ import click
 from kvorum_cli.commands.backup_text import BACKUP_FILE, items_text, revisions_text
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
-from kvorum_cli.commands.restore_access import CHOICES, AccessChoice
+from kvorum_cli.commands.restore_access import AccessChoice, report_changes
 from kvorum_cli.commands.restore_preview import preview
 from kvorum_cli.commands.restore_process import (
     Options,
@@ -36,6 +36,7 @@ from kvorum_cli.views.output import (
     write_note,
 )
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
+from kvorum_proto.credentials.access_changes import ACCESS_CHOICES
 from kvorum_proto.text.quoting import as_typed
 from kvorum_proto.text.times import RelativeTime
 
@@ -71,8 +72,8 @@ REVISION_MIN_MAX = 1 << 52
 @click.option("--before", metavar="TIME", help="With an archive: the first change to undo.")
 @click.option(
     "--access",
-    type=click.Choice(CHOICES),
-    help="With an archive: which users, roles and revocations the new cluster gets.",
+    type=click.Choice(ACCESS_CHOICES),
+    help="With an archive, or on a node: which users, roles and revocations the new cluster gets.",
 )
 @click.option("--dry-run", is_flag=True, help="Only check FILE, and count the later changes.")
 @click.option(
@@ -163,8 +164,8 @@ def restore(
     """Create a new cluster from FILE.
 
     FILE may be '-' for standard input, or an archive of 'backup follow'. The new cluster gets a new
-    ID, and its revisions and fencing tokens exceed all earlier ones. If an archive shows that
-    access was withdrawn after the restored time, the command requires --access.
+    ID, and its revisions and fencing tokens exceed all earlier ones. If an archive or the node's
+    old data shows that access was withdrawn after the restored time, the command requires --access.
 
     With --config or without --data, run the command on one stopped node, whose old data is moved
     aside. It reads the node's options from flags, then KVORUM_* variables, then the file. Run
@@ -196,6 +197,7 @@ def restore(
         write_quorum=write_quorum,
         initial_level=initial_level,
         without_users=without_users,
+        access=access,
         limits=limits,
     )
     flags = node_flags(config, data, name, initial_cluster)
@@ -209,11 +211,7 @@ def restore(
         choice = AccessChoice(file, access, without_users)
         opening = from_archive(options, choice, time, directory, is_before=before is not None)
     else:
-        for option, value in (("--to", to), ("--before", before), ("--access", access)):
-            if value is not None:
-                raise click.UsageError(
-                    f"{option} requires an archive, but {file} is a single backup"
-                )
+        _reject_archive_options(file, to=to, before=before, access=None if is_on_node else access)
         opening = from_file(options, None if dry_run else directory)
     with exiting_on_termination(), opening as source:
         if dry_run:
@@ -232,6 +230,12 @@ def restore(
                 restored = restore_here(options, data, nodes or 1, base_port, show)
                 next_step = f"; 'kvorum up --data {as_typed(data)}' starts it"
     _report(restored, data or restored.data, source, next_step)
+
+
+def _reject_archive_options(file: Path, **options: str | None) -> None:
+    for name, value in options.items():
+        if value is not None:
+            raise click.UsageError(f"--{name} requires an archive, but {file} is a single backup")
 
 
 def _time(to: str | None, before: str | None, *, is_shared: bool) -> datetime | None:
@@ -258,6 +262,8 @@ def _steps_for_members(restored: Restored, config: Path | None) -> str:
 
 
 def _report(restored: Restored, data: Path, source: Source, next_step: str) -> None:
+    if restored.later_access != source.later_access:
+        report_changes(restored.later_access, source.options.access)
     for warning in restored.warnings:
         write_note(warning)
     if settings().json:
@@ -270,7 +276,7 @@ def _report(restored: Restored, data: Path, source: Source, next_step: str) -> N
                 "cluster_id": restored.cluster_id,
                 "items": restored.items,
                 "revisions": {str(group): number for group, number in restored.revisions.items()},
-                **source.json_fields(),
+                **source.json_fields(restored.later_access),
             }
         )
         return

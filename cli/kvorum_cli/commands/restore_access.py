@@ -1,15 +1,22 @@
-"""Choose the users, roles and revocations for a restore from an archive."""
+"""Choose the users, roles and revocations for a restore, and report their later changes.
+
+This module handles the changes in an archive. ``kvorum-server restore`` then handles those in the
+node's old catalog.
+"""
 
 from dataclasses import dataclass
 
 from kvorum import ArchiveError
-from kvorum_cli.commands.access_changes import AccessChanges, access_changes, with_latest_access
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals.archive import Sequel
 from kvorum_cli.views.output import write_note, write_stderr
 from kvorum_proto.backup_pb2 import BackupUsers
-
-CHOICES = ("latest", "restored")
+from kvorum_proto.credentials.access_changes import (
+    AccessChanges,
+    access_changes,
+    with_latest_access,
+    withdrawal_rejection,
+)
 
 
 @dataclass(slots=True)
@@ -47,42 +54,25 @@ class AccessChoice:
             return with_latest_access(restored, saved, chosen)
         self.changes = self._compare(restored, list(latest.values()))
         if self.choice is None and (self.changes.withdrawn or self.damage):
-            self._list_changes()
+            list_changes(self.changes)
             problem = "access was withdrawn after the restored time"
             if not self.changes.withdrawn:
                 problem = f"access may have been withdrawn later, because {self.damage}"
-            raise Stop(
-                Exit.REFUSED,
-                f"{problem}; pass --access latest to keep the later changes of access, or "
-                "--access restored to undo them, for example if an intruder made them",
-            )
+            raise Stop(Exit.REFUSED, withdrawal_rejection(problem))
         return restored
 
     def report(self) -> None:
-        if self.changes and (self.changes.withdrawn or self.changes.granted):
-            self._list_changes()
-            if self.choice == "latest":
-                write_note("the restore keeps these changes of access")
-            else:
-                write_note("the restore undoes these changes of access; --access latest keeps them")
+        report_changes(self.changes, self.choice)
         if self.damage:
             write_note(
                 f"warning: later changes of access may be missing, so check your audit log: "
                 f"{self.damage}"
             )
 
-    def json_fields(self) -> dict[str, object]:
-        changes = self.changes
-        return {
-            "access": self.choice or "restored",
-            "later_access": changes
-            and {"withdrawn": changes.withdrawn, "granted": changes.granted},
-        }
-
     def _only(self, latest: dict[str, BackupUsers], source: str) -> BackupUsers:
         """Choose among the users of clusters that have run side by side."""
         first, *others = latest.values()
-        if all(users == first for users in others):
+        if all(self._compare(first, [users]) == AccessChanges() for users in others):
             return first
         for location, users in latest.items():
             if source in self.location and location.endswith(source):
@@ -94,18 +84,29 @@ class AccessChoice:
         )
 
     def _compare(self, restored: BackupUsers, latest: list[BackupUsers]) -> AccessChanges:
-        found = [access_changes(restored, one, without_users=self.without_users) for one in latest]
-        return AccessChanges(
-            list(dict.fromkeys(line for changes in found for line in changes.withdrawn)),
-            list(dict.fromkeys(line for changes in found for line in changes.granted)),
+        return combined(
+            [access_changes(restored, one, without_users=self.without_users) for one in latest]
         )
 
-    def _list_changes(self) -> None:
-        assert self.changes is not None, "the changes are readable"
-        for verb, lines in (
-            ("withdrawn", self.changes.withdrawn),
-            ("granted", self.changes.granted),
-        ):
-            if lines:
-                write_note(f"access that was {verb} later:")
-                write_stderr("".join(f"  {line}\n" for line in lines))
+
+def combined(found: list[AccessChanges]) -> AccessChanges:
+    return AccessChanges(
+        list(dict.fromkeys(line for changes in found for line in changes.withdrawn)),
+        list(dict.fromkeys(line for changes in found for line in changes.granted)),
+    )
+
+
+def report_changes(changes: AccessChanges | None, choice: str | None) -> None:
+    if changes and (changes.withdrawn or changes.granted):
+        list_changes(changes)
+        if choice == "latest":
+            write_note("the restore keeps these changes of access")
+        else:
+            write_note("the restore undoes these changes of access; --access latest keeps them")
+
+
+def list_changes(changes: AccessChanges) -> None:
+    for verb, lines in (("withdrawn", changes.withdrawn), ("granted", changes.granted)):
+        if lines:
+            write_note(f"access that was {verb} later:")
+            write_stderr("".join(f"  {line}\n" for line in lines))

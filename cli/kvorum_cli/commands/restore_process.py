@@ -27,10 +27,12 @@ from typing import BinaryIO
 
 from kvorum_cli.commands.backup_text import partitioning_warnings
 from kvorum_cli.commands.progress import Show
+from kvorum_cli.commands.restore_access import list_changes
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name
 from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, require_server
 from kvorum_proto.backup_pb2 import BackupHeader
+from kvorum_proto.credentials.access_changes import AccessChanges
 from kvorum_proto.files.git_ignore import is_unused, make_ignored, remove_if_unused
 from kvorum_proto.runtime.server_extra import server_environment
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
@@ -58,6 +60,8 @@ class Options:
     write_quorum: int | None = None
     initial_level: int | None = None
     without_users: bool = False
+    access: str | None = None
+    is_archived: bool = False
     limits: tuple[str, ...] = ()
     """The cluster limits to raise, each as NAME=VALUE."""
 
@@ -94,6 +98,8 @@ class Restored:
     replicas: int
     old_data: tuple[str, ...]
     """The directories to which the node's previous files were moved."""
+    later_access: AccessChanges | None
+    """The changes in the node's old catalog, or None if they are unknown."""
 
 
 def node_flags(
@@ -114,6 +120,10 @@ def node_directory(options: Options, flags: list[str]) -> Path:
 def restore_for_all(options: Options, flags: list[str], show: Show) -> Restored:
     """Restore all partitions on the node that `flags` select. Raise Stop on failure."""
     size_bytes = options.size_bytes
+    if options.access:
+        flags = [*flags, f"--access={options.access}"]
+    if options.is_archived:
+        flags = [*flags, "--archived"]
     return _restore(options.with_first_revision(), flags, lambda done: show("", done, size_bytes))
 
 
@@ -241,8 +251,15 @@ def _run(
             child.communicate()
             raise
     if child.returncode != 0:
+        if changes := _later_access(last):
+            list_changes(changes)
         raise _stop(child.returncode, stderr_text)
     return last, stderr_text
+
+
+def _later_access(fields: dict[str, object]) -> AccessChanges | None:
+    changes = fields.get("later_access")
+    return AccessChanges(**changes) if isinstance(changes, dict) else None
 
 
 def _stop(code: int, stderr_text: str) -> Stop:
@@ -279,4 +296,5 @@ def _restore(options: Options, target: list[str], progress: Callable[[int], None
         members=result["members"],
         replicas=result["replicas"],
         old_data=tuple(result.get("old_data", ())),
+        later_access=_later_access(result),
     )

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
@@ -10,12 +10,13 @@ import click
 
 from kvorum import InvalidRequest
 from kvorum_cli.commands.progress import progress_bar
-from kvorum_cli.commands.restore_access import AccessChoice
+from kvorum_cli.commands.restore_access import AccessChoice, combined
 from kvorum_cli.commands.restore_process import Options
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
 from kvorum_cli.internals.archive import ArchivedState, archived_state, preceding
 from kvorum_cli.views.output import write_note
+from kvorum_proto.credentials.access_changes import AccessChanges
 from kvorum_proto.files.user_files import STANDARD_STREAM, scratch_near, seekable
 from kvorum_proto.text.times import RelativeTime, to_microseconds
 
@@ -28,10 +29,18 @@ class Source:
     state: ArchivedState | None = None
     access: AccessChoice | None = None
 
-    def json_fields(self) -> dict[str, object]:
-        if self.state is None or self.access is None:
-            return {}
-        return {"time": self.state.time.isoformat(), **self.access.json_fields()}
+    @property
+    def later_access(self) -> AccessChanges | None:
+        return self.access.changes if self.access else None
+
+    def json_fields(self, on_node: AccessChanges | None = None) -> dict[str, object]:
+        """Return the fields of the report. `on_node` has the changes in the node's old catalog."""
+        found = [changes for changes in (self.later_access, on_node) if changes]
+        fields: dict[str, object] = {"time": self.state.time.isoformat()} if self.state else {}
+        if self.state or found:
+            fields["access"] = self.options.access or "restored"
+            fields["later_access"] = asdict(combined(found)) if found else None
+        return fields
 
 
 def is_plain_file(file: Path | str) -> bool:
@@ -88,7 +97,9 @@ def from_archive(
             )
         write_note(f"restoring from {state.source}")
         access.report()
-        options = replace(options, stream=state.file, revision_above=last_revision)
+        options = replace(
+            options, stream=state.file, revision_above=last_revision, is_archived=True
+        )
         yield Source(options, state, access)
 
 

@@ -81,6 +81,11 @@ class OwnRole:
     metavar="PATH",
     help="Read the password from a file, '-' for standard input.",
 )
+@click.option(
+    "--reuse-name",
+    is_flag=True,
+    help="Accept a removed user's name; its certificates work again unless they are revoked.",
+)
 def add(
     name: str,
     prefixes: tuple[str, ...],
@@ -93,6 +98,7 @@ def add(
     directory: Path | None,
     certificate: bool,
     file: str | None,
+    reuse_name: bool,
 ) -> None:
     """Add a user with a password or a certificate.
 
@@ -110,7 +116,7 @@ def add(
     own = OwnRole(grants, frozenset(capabilities)) if grants or capabilities else None
     endpoints = _prepare_certificate(directory, name) if new_certificate else ""
     password = None if certificate or new_certificate else read_new_password(name, file)
-    before = call(lambda client: _add(client, name, password, roles, own), name)
+    before = call(lambda client: _add(client, name, password, roles, own, reuse_name), name)
     if any(user.name == name for user in before.users):
         write_note(f"user {name} already existed with these permissions")
     elif own and any(role.name == name for role in before.roles):
@@ -149,17 +155,24 @@ async def _add(
     password: str | None,
     roles: tuple[str, ...],
     own: OwnRole | None,
+    reuse_name: bool,
 ) -> Accounts:
     """Create the user and its role, and return the accounts before that."""
     before = await client.accounts()
+    if name in before.removed_names and not reuse_name:
+        raise Stop(
+            Exit.REFUSED,
+            f"a user {name!r} was removed, and its certificates would be valid again; revoke them "
+            "with 'kvorum cert revoke' and pass --reuse-name, or choose another name",
+        )
     if own is None:
-        await client.add_user(name, password=password, roles=roles)
+        await client.add_user(name, password=password, roles=roles, reuse_name=reuse_name)
         return before
     _check_unused(before, name, {name, *roles}, own, has_password=password is not None)
     await client.add_role(name)
     try:
         await grant_atomically(client, name, own.grants, own.capabilities)
-        await client.add_user(name, password=password, roles=[name, *roles])
+        await client.add_user(name, password=password, roles=[name, *roles], reuse_name=reuse_name)
     except InvalidRequest:
         # A repetition would be rejected too, so it could not complete the work.
         is_new = all(role.name != name for role in before.roles)

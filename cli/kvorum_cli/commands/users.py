@@ -459,7 +459,9 @@ async def _make_admin(client: AsyncClient, name: str) -> None:
     if name in (user.name for user in (await client.accounts()).users):
         await client.grant(ADMIN, users=[name])
     else:
-        await client.add_user(name, roles=[ADMIN])
+        # A caller that names itself knows that a certificate with this name is in use.
+        is_caller = name == await _authenticated_name(client)
+        await client.add_user(name, roles=[ADMIN], reuse_name=is_caller)
 
 
 @auth.command(cls=Command, examples="kvorum auth disable")

@@ -64,6 +64,7 @@ class UserMethods(KeyValue):
         *,
         password: str | None = None,
         roles: Sequence[str] = (),
+        reuse_name: bool = False,
         timeout: Duration | None = None,
     ) -> None:
         """Create a user.
@@ -73,11 +74,13 @@ class UserMethods(KeyValue):
             password: The password. Without one, the user authenticates with a certificate whose
                 common name is `name`.
             roles: The names of existing roles to assign.
+            reuse_name: Accept the name of a removed user. That user's certificates then
+                authenticate the new one, so first call `revoke_certificate` for them.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The name is in use, a role does not exist, or the password is empty or
-                longer than 1024 bytes.
+            InvalidRequest: The name is in use or belonged to a removed user, a role does not exist,
+                or the password is empty or longer than 1024 bytes.
 
         Example::
 
@@ -89,7 +92,22 @@ class UserMethods(KeyValue):
         submission.add_user.roles.extend(sorted(set(_texts(roles, "the name of a role"))))
         if password is not None:
             submission.add_user.password.CopyFrom(await _hashed(password))
+        if not reuse_name:
+            await self._check_not_removed(name, timeout)
         await _change(self._caller, submission, timeout)
+
+    async def _check_not_removed(self, name: str, timeout: Duration | None) -> None:
+        caller = self._caller
+        _, timeout = await caller.connect("add_user", timeout)
+        query = Query()
+        query.users.only_removed_names = True
+        found = await caller.query(caller.dispatcher.route(CATALOG_GROUP), query, ACCOUNTS, timeout)
+        if name in found.removed_names:
+            raise InvalidRequest(
+                f"a user {name!r} was removed, and its certificates would be valid again; revoke "
+                "them with 'kvorum cert revoke', then run 'kvorum user add' with --reuse-name, or "
+                "pass reuse_name=True"
+            )
 
     async def set_password(
         self, name: str, password: str | None, *, timeout: Duration | None = None

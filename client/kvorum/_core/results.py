@@ -164,6 +164,7 @@ def _accounts(result: wire.Result) -> Accounts:
             RevokedCertificate(revoked.serial, revoked.name)
             for revoked in found.revoked_certificates
         ),
+        tuple(found.removed_names),
     )
 
 

@@ -77,12 +77,14 @@ class Accounts:
 
     Attributes:
         enabled: Whether auth is enabled. If it is not, every client has full access.
+        removed_names: The unused names of the last 1,000 removed users.
     """
 
     enabled: bool
     users: tuple[User, ...] = ()
     roles: tuple[Role, ...] = ()
     revoked_certificates: tuple[RevokedCertificate, ...] = ()
+    removed_names: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,9 @@ CAPABILITIES = ("members", "backup", "users", "status")
 
 USERS_MAX = 10_000
 REMOVED_USERS_MAX = 1000
-"""The number of removed users whose names are kept, to name the authors of past changes."""
+"""The number of removed users whose names are kept, to name the authors of past changes and to
+detect the reuse of a name.
+"""
 ROLES_MAX = 1000
 GRANTS_MAX = 1000
 """Maximum number of grants per role."""
@@ -74,13 +76,16 @@ class AccountTable:
             {user.name: user for user in saved.users},
             {role.name: role for role in saved.roles},
             AuthState(
-                enabled=saved.enabled, last_number=saved.last_number, kept_owners=saved.kept_owners
+                enabled=saved.enabled,
+                last_number=saved.last_number,
+                kept_owners=saved.kept_owners,
+                removed_users=[User(name=name) for name in saved.removed_names],
             ),
             {revoked.serial: revoked for revoked in saved.revoked_certificates},
         )
 
-    def to_backup(self) -> BackupUsers | None:
-        if not (self.users or self.roles or self.revoked_certificates):
+    def to_backup(self, cluster_id: bytes) -> BackupUsers | None:
+        if not (self.users or self.roles or self.revoked_certificates or self.removed_names):
             return None
         return BackupUsers(
             enabled=self.enabled,
@@ -89,6 +94,9 @@ class AccountTable:
             last_number=self.state.last_number,
             kept_owners=self.state.kept_owners,
             revoked_certificates=self.revoked_certificates.values(),
+            removed_names=self.removed_names,
+            cluster_id=cluster_id,
+            version=self.version,
         )
 
     def forget_tokens(self) -> None:
@@ -109,6 +117,12 @@ class AccountTable:
     def administrators(self) -> int:
         """The number of users that may manage users and roles (the ``users`` capability)."""
         return len(_administrators(self.users.values(), self.roles))
+
+    @property
+    def removed_names(self) -> list[str]:
+        """The names of the latest removed users, except those that are in use again."""
+        names = dict.fromkeys(user.name for user in self.state.removed_users)
+        return [name for name in names if name not in self.users]
 
     def roles_of(self, user: User) -> list[Role]:
         return [self.roles[name] for name in user.roles]

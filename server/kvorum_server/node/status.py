@@ -235,7 +235,7 @@ def backup_header(manager: ReplicaManager, version: str) -> BackupHeader | None:
         settings=highest_limits(manager.replicas.values()) or bootstrap.settings,
         version=version,
         replicas=0 if catalog is None else catalog.replicas,
-        users=None if catalog is None else catalog.accounts.to_backup(),
+        users=None if catalog is None else catalog.accounts.to_backup(bootstrap.cluster_id),
     )
 
 

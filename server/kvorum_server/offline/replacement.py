@@ -14,12 +14,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_proto.backup_pb2 import BackupHeader
+from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.files import lost_nodes
 from kvorum_proto.files.durability import make_durably, sync_directory
 from kvorum_proto.files.git_ignore import make_ignored
 from kvorum_proto.files.user_files import expand_home
-from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PendingRestore
+from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, OldAccess, PendingRestore
 from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.loading import given_options
 from kvorum_server.config.options import Config
@@ -89,6 +89,8 @@ class Replacement:
     owner: str = ""
     """The node's name in that cluster, if it is readable."""
     freeze_epoch: int = 0
+    access: OldAccess | None = None
+    """The users in the node's last catalog, if it is readable."""
 
     def check_owner(self, name: str) -> None:
         """Raise ConfigError if the old data belongs to another node than `name`."""
@@ -105,6 +107,21 @@ class Replacement:
             return self.freeze_epoch > final.freeze_epoch
         return self.pending is None and final.cluster_id == self.cluster.recovered_from
 
+    def latest_users(self, header: BackupHeader) -> BackupUsers | None:
+        """Return the later of the users in `header` and those in the old catalog, or None if that
+        catalog does not continue their cluster.
+        """
+        if self.access is None:
+            return None
+        old, saved = self.access.users, header.users
+        source = saved.cluster_id or header.cluster_id
+        if source != old.cluster_id:
+            return old if source == self.access.recovered_from else None
+        # The node may have been down since before the backup.
+        if saved.cluster_id:
+            return saved if old.version < saved.version else old
+        return saved if old.last_number < saved.last_number else old  # a backup before 0.10
+
     @property
     def staging(self) -> Path:
         """A directory for the new state, on the disk of the old one."""
@@ -120,18 +137,22 @@ class Replacement:
             for file in _files_in(state):  # the interrupted restore had loaded them
                 file.unlink()
         name = (interrupted and interrupted.old_directory) or self._free_name()
-        write_pending(data, PendingRestore(bootstrap=pending.bootstrap, old_directory=name))
+        progress = PendingRestore(bootstrap=pending.bootstrap, old_access=self.access)
+        progress.old_directory = name
+        write_pending(data, progress)
         others = [*data.glob("quarantine-*"), data / BACKUPS_FILE, data / lost_nodes.FILE]
         _move([path for path in others if path.exists()], data / name)
         for part in (state, data / LOG_DIRECTORY):
             is_separate = part.is_symlink() or _is_mount_point(part)
             target = part / name if is_separate else data / name / part.name
             _move([*_files_in(part), *part.glob("quarantine-*")], target)
-        write_pending(data, PendingRestore(bootstrap=pending.bootstrap))
+        progress.old_directory = ""
+        write_pending(data, progress)
         if self.staging.exists():
             _move(list(self.staging.iterdir()), state)
-        pending.is_complete = True
-        write_pending(data, pending)
+        progress.ends.extend(pending.ends)
+        progress.is_complete = True
+        write_pending(data, progress)
         return list(filter(Path.exists, self._directories(name)))
 
     def _directories(self, name: str) -> list[Path]:
@@ -153,12 +174,19 @@ def replacing(data: Path) -> Iterator[Replacement]:
         pending = read_pending(data)
         stored = _from_log(data, disk) if pending is None or pending.is_complete else None
         # A node that was reset keeps the file until its next restart, so its log takes precedence.
-        replacement = stored or Replacement(data, pending, (pending or PendingRestore()).bootstrap)
+        replacement = stored or _from_pending(data, pending)
         shutil.rmtree(replacement.staging, ignore_errors=True)
         try:
             yield replacement
         finally:
             shutil.rmtree(replacement.staging, ignore_errors=True)
+
+
+def _from_pending(data: Path, pending: PendingRestore | None) -> Replacement:
+    if pending is None:
+        return Replacement(data, None, Bootstrap())
+    access = pending.old_access if pending.HasField("old_access") else None
+    return Replacement(data, pending, pending.bootstrap, access=access)
 
 
 def _from_log(data: Path, disk: FileDisk) -> Replacement | None:
@@ -191,7 +219,12 @@ def _from_log(data: Path, disk: FileDisk) -> Replacement | None:
             owner = member.name
         if not (member.leaving_since or member.learner):
             cluster.members.append(InitialMember(name=member.name, address=member.address))
-    return Replacement(data, None, cluster, owner, catalog.freeze.epoch)
+    users = catalog.accounts.to_backup(cluster.cluster_id)
+    access = OldAccess(
+        users=users or BackupUsers(cluster_id=cluster.cluster_id),
+        recovered_from=cluster.recovered_from,
+    )
+    return Replacement(data, None, cluster, owner, catalog.freeze.epoch, access)
 
 
 def _make_like_parent(directory: Path) -> None:

@@ -69,6 +69,13 @@ def test_prefix_grant_gives_access_to_a_namespace(kvorum: UserShell) -> None:
     assert kvorum("root", "get", "billing/session").strip() == "1"
     assert "no user of this name has this password" in kvorum("dan", "get", "a", code=5)
 
+    again = ("root", "user", "add", "dan", "--prefix", "dan/", "--certificate")
+    assert "'kvorum cert revoke' and pass --reuse-name" in kvorum(*again, code=5)
+    assert "dan/" not in kvorum("root", "role", "list")
+    kvorum(*again, "--reuse-name")
+    kvorum(*again)  # a provisioning script runs again
+    assert "dan" in kvorum("root", "user", "list")
+
 
 @pytest.mark.parametrize(
     ("arguments", "code", "line"),

@@ -3,10 +3,14 @@
 import pytest
 
 from kvorum._archive.lookup import time_text
-from kvorum_cli.commands.access_changes import AccessChanges, access_changes, with_latest_access
 from kvorum_cli.exits import Exit
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.command_pb2 import User
+from kvorum_proto.credentials.access_changes import (
+    AccessChanges,
+    access_changes,
+    with_latest_access,
+)
 from tests.integration.support.archive import Site
 from tests.integration.support.restores import restore, restored_cluster
 from tests.kit.cluster import running_cluster
@@ -40,7 +44,7 @@ async def change_access(kv):
     await kv.set_password("dan", None)
     await kv.remove_user("leaver", keep_keys=False)
     await kv.remove_user("bob")
-    await kv.add_user("bob", roles=["new"])
+    await kv.add_user("bob", roles=["new"], reuse_name=True)
 
 
 WITHDRAWN = {
@@ -58,7 +62,7 @@ WITHDRAWN = {
 
 async def access_of(kv):
     accounts = await kv.accounts()
-    return accounts.users, accounts.roles, accounts.revoked_certificates
+    return accounts.users, accounts.roles, accounts.revoked_certificates, accounts.removed_names
 
 
 async def archive_changes(tmp_path):

@@ -54,7 +54,7 @@ async def test_dry_run_counts_the_later_changes_and_creates_nothing(tmp_path):
         assert dry_run(cluster, source, "--partitions", "3", "--accept-loss").returncode == 0
     assert "it starts at" in dry_run(cluster, site.root, "--to", time_text(10**15)).stderr
     for option, value in (("--before", time), ("--access", "latest")):
-        assert dry_run(cluster, file, option, value).returncode == Exit.USAGE
+        assert dry_run(cluster, file, option, value, "--nodes", "1").returncode == Exit.USAGE
     for options in (("--before", "7"), ("--before", time, "--to", time)):
         assert dry_run(cluster, site.root, *options).returncode == Exit.USAGE
     for source, damaged in ((file, file), (site.root, *site.files("bases"))):

@@ -9,7 +9,7 @@ import signal
 
 import pytest
 
-from kvorum import AsyncClient, KvorumError, problems_of
+from kvorum import AsyncClient, InvalidRequest, KvorumError, problems_of
 from kvorum_server.storage.pending_restore import read_pending
 from tests.kit.cluster import (
     Cluster,
@@ -251,6 +251,52 @@ async def test_mistaken_restore_raises_an_alarm_and_allows_a_rolling_restart(tmp
 
             await eventually(alarms, "n2 raises the alarm")
             assert (await alarms())[0].startswith("n1 was restored from a backup")
+
+
+async def test_access_that_was_withdrawn_after_a_file_requires_a_choice(tmp_path):
+    async with saved_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        async with cluster.client() as kv:
+            await kv.add_user("ann")
+            await kv.add_user("leaver")
+            await kv.backup(tmp_path / "backup.kvb")
+            await kv.remove_user("leaver")
+        cluster.end()
+        assert "user leaver was removed" in restore(node, code=5)
+        assert not (node.data / "old-1").exists()
+        report = json.loads(restore(node, "--access=restored", "-o", "json").splitlines()[0])
+        assert report["later_access"] == {"withdrawn": ["user leaver was removed"], "granted": []}
+        assert len(read_pending(node.data).bootstrap.users.users) == 2
+        # The first restore has moved the old catalog aside.
+        assert "--access latest" in restore(node, code=5)
+        restore(node, "--access=latest")
+        cluster.start()
+        async with cluster.client() as kv:
+            assert [user.name for user in (await kv.accounts()).users] == ["ann"]
+            with pytest.raises(InvalidRequest, match="cert revoke"):
+                await kv.add_user("leaver")
+        cluster.end()
+        assert "user leaver was removed" in restore(node, code=5)
+        shutil.rmtree(node.data)
+        members = f"--initial-cluster={cluster.initial}"
+        assert "latest access is unknown" in restore(node, members, "--access=latest", code=5)
+
+
+async def test_old_data_from_before_the_backup_does_not_readmit_a_user(tmp_path):
+    async with saved_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        async with cluster.client() as kv:
+            await kv.add_user("leaver")
+        cluster.end()
+        outdated = shutil.copytree(node.data, tmp_path / "outdated")
+        cluster.start()
+        async with cluster.client() as kv:
+            await kv.remove_user("leaver")
+            await kv.revoke_certificate("0A")
+            await kv.backup(tmp_path / "backup.kvb")
+    restore(node, f"--data={outdated}", "--access=latest")
+    users = read_pending(outdated).bootstrap.users
+    assert (len(users.users), len(users.revoked_certificates)) == (0, 1)
 
 
 async def test_second_restored_node_can_be_reset(tmp_path):

@@ -94,7 +94,7 @@ async def test_revocation_ends_watches_on_every_node_and_outlives_the_user(
                 with pytest.raises(Unauthenticated, match="is revoked"):
                     await watch.next(timeout=WAIT_TIMEOUT_SECONDS)
             await root.remove_user("team")
-            await root.add_user("team", roles=["team"])
+            await root.add_user("team", roles=["team"], reuse_name=True)
             for node in cluster.nodes:
                 await expect_status_error(lost, node, "is revoked")
             # Read first: a write in flight when a node closes the connection has no known outcome.

@@ -91,7 +91,7 @@ def test_revocation_beyond_limits_is_rejected(
 def test_backup_without_any_user_keeps_revocations() -> None:
     cluster = Cluster()
     cluster.do(revoke_certificate=RevokeCertificate(serial="01"))
-    saved = cluster.accounts.to_backup()
+    saved = cluster.accounts.to_backup(b"cluster")
     assert saved is not None
     assert list(AccountTable.from_backup(saved).revoked_certificates) == ["01"]
 

@@ -4,10 +4,11 @@ import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from kvorum_cli.internals.features import FIRST_KEY, TO_THE_END, prefix_end
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.command_pb2 import Grant, Role, User
 from kvorum_proto.text.quoting import as_typed
+
+ACCESS_CHOICES = ("latest", "restored")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +32,14 @@ def access_changes(old: BackupUsers, new: BackupUsers, *, without_users: bool) -
     changes.withdrawn.extend(f"{one} was revoked" for one in _revocations(new, old))
     changes.granted.extend(f"{one} is no longer revoked" for one in _revocations(old, new))
     return changes
+
+
+def withdrawal_rejection(problem: str) -> str:
+    """Return the message that requires ``--access`` because of `problem`."""
+    return (
+        f"{problem}; pass --access latest to keep the later changes of access, or --access "
+        "restored to undo them, for example if an intruder made them"
+    )
 
 
 def with_latest_access(
@@ -94,9 +103,10 @@ def _keys(key: bytes, range_end: bytes) -> str:
     start = as_typed(os.fsdecode(key))
     if not range_end:
         return f"the key {start}"
-    if range_end == TO_THE_END:
-        return "all keys" if key == FIRST_KEY else f"the keys from {start}"
-    if range_end == prefix_end(key):
+    if range_end == b"\x00":  # no upper bound
+        return "all keys" if key == b"\x01" else f"the keys from {start}"
+    stem = key.rstrip(b"\xff")
+    if stem and range_end == stem[:-1] + bytes([stem[-1] + 1]):
         return f"the prefix {start}"
     return f"the keys from {start} to {as_typed(os.fsdecode(range_end))}"
 
