@@ -586,6 +586,7 @@ def changing_replicas(options: Options) -> Options:
         moving,
         replicas=2,
         resize_every=300 * MILLISECOND,
+        zones=3,
         # These rely on a prediction of each group's future voters.
         flip_every=0,
         corrupt_rows_every=0,

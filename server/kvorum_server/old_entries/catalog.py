@@ -4,7 +4,7 @@ Unlike a partition, the catalog applies an entry at the level in its own rows, w
 raise in the middle of an entry. Every override therefore checks the level.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from kvorum_proto.command_pb2 import (
     BUSY,
@@ -176,11 +176,8 @@ class OldCatalog(CatalogMachine):
             super()._fill_catalog(index)
 
 
-@dataclass
 class OldRoster(Roster):
     """The rules for joining and removing members below ``ROSTER_LEVEL``."""
-
-    level: int = INITIAL_LEVEL
 
     def remove(self, name: str, version: int) -> None:
         member = self.named(name)

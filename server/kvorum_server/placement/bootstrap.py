@@ -15,12 +15,13 @@ from typing import Any
 
 from kvorum_proto.agreement import VOTERS_MAX, default_replicas, write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
-from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, OLDEST_LEVEL, ZONES_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of, with_raised
 from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.options import UINT32_MAX, Config
 from kvorum_server.placement.ring import RingNode, place
+from kvorum_server.placement.zones import catalog_size, spread_order
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
 
 CATALOG_VOTERS_MAX = 5
@@ -213,7 +214,7 @@ def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]
 def placed_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
     """Return the configuration that each group's initial placement requires.
 
-    The catalog is on every node, and the first ``catalog_voters`` nodes vote. A partition is on
+    The catalog is on every node, and up to ``catalog_voters`` nodes vote. A partition is on
     ``bootstrap.replicas`` nodes, preferred leader first.
 
     >>> members = [InitialMember(identity=identity) for identity in (11, 22, 33)]
@@ -225,6 +226,10 @@ def placed_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
     # The catalog always uses majorities. The configured write quorum applies only to partitions.
     is_old = bootstrap.level < SEVEN_VOTERS_LEVEL
     voters = CATALOG_VOTERS_MAX if is_old else catalog_voters(bootstrap.replicas)
+    if bootstrap.level >= ZONES_LEVEL:
+        zones = {member.identity: member.zone for member in bootstrap.members}
+        identities = tuple(spread_order(zones))
+        voters = catalog_size([zones[one] for one in identities[:voters]], bootstrap.replicas)
     catalog = Configuration.initial(identities[:voters], identities[voters:])
     if bootstrap.partitions == 1:
         only = Configuration.initial(

@@ -3,6 +3,7 @@
 The parameter `version` is always the index of the entry that makes the change.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
@@ -20,8 +21,14 @@ from kvorum_proto.command_pb2 import (
     ReplaceMember,
     Seat,
 )
+from kvorum_proto.levels import OLDEST_LEVEL, ZONES_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, placed_configurations
+from kvorum_server.placement.bootstrap import (
+    CATALOG_VOTERS_MAX,
+    catalog_voters,
+    placed_configurations,
+)
+from kvorum_server.placement.zones import catalog_size, spread_order
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
@@ -49,10 +56,12 @@ class Roster:
     placements: dict[GroupId, Placement] = field(default_factory=dict)
     reports: dict[GroupId, GroupReport] = field(default_factory=dict)
     """The actual members of each group, as last reported by its leader."""
+    level: int = OLDEST_LEVEL
+    """The catalog's feature level."""
 
     @classmethod
     def from_bootstrap(cls, bootstrap: Bootstrap) -> Roster:
-        roster = cls()
+        roster = cls(level=bootstrap.level)
         for number, initial in enumerate(bootstrap.members, 1):
             roster.members[initial.identity] = MemberInfo(
                 identity=initial.identity,
@@ -150,6 +159,9 @@ class Roster:
 
     def _staying(self) -> Iterator[MemberInfo]:
         return (member for member in self.members.values() if not member.leaving_since)
+
+    def _voters(self, placement: Placement) -> list[MemberInfo]:
+        return [self.members[seat.identity] for seat in placement.seats if seat.voter]
 
     # --- Commands ---
 
@@ -275,7 +287,8 @@ class Roster:
             replaces = old.identity
         elif placement.group == CATALOG_GROUP:
             voters = sum(1 for seat in placement.seats if seat.voter)
-            voter = voter and voters < CATALOG_VOTERS_MAX
+            # From `ZONES_LEVEL` on, `spread_voters` decides whether the node votes.
+            voter = voter and voters < CATALOG_VOTERS_MAX and self.level < ZONES_LEVEL
         placement.seats.append(Seat(identity=identity, voter=voter, replaces=replaces))
         placement.version = version
 
@@ -338,7 +351,7 @@ class Roster:
     def successor(self, identity: NodeId) -> MemberInfo | None:
         """Return the member that takes over the only partition's replica if `identity` is removed.
 
-        The successor has no replica yet, and is preferably in the same zone.
+        The successor has no replica yet, and is preferably in a zone with few of them.
         """
         member = self.members[identity]
         if self.is_spread or member.learner:
@@ -347,7 +360,11 @@ class Roster:
         unused = [candidate for candidate in self.eligible() if candidate.identity not in seated]
         if identity not in seated or not unused:
             return None
-        return min(unused, key=lambda candidate: candidate.zone != member.zone)
+        if self.level < ZONES_LEVEL:
+            return min(unused, key=lambda candidate: candidate.zone != member.zone)
+        (placement,) = self.partitions
+        taken = Counter(one.zone for one in self._voters(placement) if one.identity != identity)
+        return min(unused, key=lambda other: (taken[other.zone], other.zone != member.zone))
 
     def drain(self, command: DrainMember) -> None:
         """Mark a member as draining, so that its partitions move away, or undo that."""
@@ -523,6 +540,8 @@ class Roster:
         """Promote the catalog's oldest learners until it has `voters` voters. Skip members that are
         leaving or that an operator added as learners.
         """
+        if self.level >= ZONES_LEVEL:
+            return  # `spread_voters` follows every command
         catalog = self.placements[CATALOG_GROUP]
         vacancies = voters - sum(1 for seat in catalog.seats if seat.voter)
         for seat in catalog.seats:
@@ -531,6 +550,49 @@ class Roster:
                 seat.voter = True
                 catalog.version = version
                 vacancies -= 1
+
+    def spread_voters(self, version: int, replicas: int) -> None:
+        """Promote learners of the catalog, and move a replica of the only partition, as far as the
+        zones call for it. `replicas` is the number of voters per partition.
+        """
+        self._promote_in_catalog(version, replicas)
+        if not self.is_spread:
+            for placement in self.partitions:
+                self._move_to_emptier_zone(placement, version)
+
+    def _promote_in_catalog(self, version: int, replicas: int) -> None:
+        # No voter is demoted, because that would delete the node's replica of the catalog.
+        catalog = self.placements[CATALOG_GROUP]
+        voters = self._voters(catalog)
+        taken = [member.zone for member in voters if not member.leaving_since]
+        others = (self.members[seat.identity] for seat in catalog.seats if not seat.voter)
+        zones = {one.identity: one.zone for one in others if not (one.learner or one.leaving_since)}
+        vacancies = max(0, catalog_voters(replicas) - len(voters))
+        order = spread_order(zones, taken)[:vacancies]
+        size = catalog_size(taken + [zones[identity] for identity in order], replicas, len(taken))
+        for seat in catalog.seats:
+            if seat.identity in order[: size - len(taken)]:
+                seat.voter = True
+                catalog.version = version
+
+    def _move_to_emptier_zone(self, placement: Placement, version: int) -> None:
+        """Move one replica from the fullest zone, unless another change is in progress.
+
+        The old replica votes until the new one has caught up, so the new node may be down.
+        """
+        report = self.reports.get(placement.group)
+        voters = self._voters(placement)
+        seated = {member.identity for member in voters}
+        if report is None or report.version < placement.version or set(report.voters) != seated:
+            return
+        taken = Counter(member.zone for member in voters)
+        source = max(reversed(voters), key=lambda member: taken[member.zone])
+        held = {seat.identity for seat in placement.seats}
+        unused = (member for member in self.eligible() if member.identity not in held)
+        target = min(unused, key=lambda member: taken[member.zone], default=None)
+        if target is not None and taken[target.zone] + 1 < taken[source.zone]:
+            self._seat(placement, target.identity, ExpectedMember(), source, version)
+            _unseat(placement, source.identity, version)
 
     # --- Invariants ---
 

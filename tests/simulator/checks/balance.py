@@ -1,4 +1,4 @@
-"""Checks of replica counts and balance in clusters with several partitions.
+"""Checks of replica counts and balance. A single partition is checked only for its voters.
 
 While members join, leave, drain and fail, no partition may have fewer voters than the replication
 factor. After all faults are repaired, each partition must have exactly the voters of its placement,
@@ -7,11 +7,11 @@ nodes may differ by at most one replica and one leadership. With zones and weigh
 have nothing left to move.
 """
 
-import itertools
 from collections import Counter
 from collections.abc import Mapping
 
 from kvorum_proto.command_pb2 import MemberInfo
+from kvorum_proto.levels import ZONES_LEVEL
 from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.placement.roster import Roster
 from kvorum_server.types import Configuration, EntryKind, NodeId
@@ -49,12 +49,27 @@ def describe_imbalance(cluster: Cluster) -> str:
         if len(configuration.voters) != roster.replicas(cluster.options.replicas):
             return f"group {group} has the wrong number of voters: {configuration.voters}"
         if not roster.is_spread:
-            return ""
+            return _describe_crowded_zone(roster, group)
         leader = cluster.node_of(roster.preferred_leader(group))
         leads = leader.manager is not None and leader.manager.replicas[group].is_leader
         if not leads and not _is_on_probation(leader, group, cluster):
             return f"group {group} is not led by {leader.name}"
     return _describe_uneven_load(roster, cluster)
+
+
+def _describe_crowded_zone(roster: Roster, group: int) -> str:
+    """Describe a zone that has more voters of `group` than necessary, if there is one."""
+    voters = [seat.identity for seat in roster.placements[group].seats if seat.voter]
+    sizes = Counter(member.zone for member in roster.eligible())
+    per_zone_max = next(
+        limit
+        for limit in range(len(voters) + 1)
+        if sum(min(limit, size) for size in sizes.values()) >= len(voters)
+    )
+    zones = Counter(roster.members[identity].zone for identity in voters)
+    if max(zones.values()) > per_zone_max and (roster.is_spread or roster.level >= ZONES_LEVEL):
+        return f"group {group} has too many replicas in one zone: {dict(zones)}"
+    return ""
 
 
 def _is_on_probation(node: Node, group: int, cluster: Cluster) -> bool:
@@ -100,16 +115,9 @@ def _describe_misplacement(
         group: tuple(seat.identity for seat in roster.placements[group].seats if seat.voter)
         for group in cluster.key_groups
     }
-    sizes = Counter(member.zone for member in eligible.values())
-    per_zone_max = next(
-        limit
-        for limit in itertools.count(1)
-        if sum(min(limit, size) for size in sizes.values()) >= replicas
-    )
-    for group, voters in present.items():
-        zones = Counter(eligible[identity].zone for identity in voters)
-        if max(zones.values()) > per_zone_max:
-            return f"group {group} has too many replicas in one zone: {dict(zones)}"
+    for group in present:
+        if crowded := _describe_crowded_zone(roster, group):
+            return crowded
     nodes = [
         RingNode(identity, member.ring_number, member.zone, member.weight or 1)
         for identity, member in eligible.items()
