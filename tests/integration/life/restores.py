@@ -84,7 +84,7 @@ async def restore_to_time(site: Site) -> None:
     predates_auth = site.chance.random() < 0.5
     async with site.client() as kv:
         for user in LEAVERS:
-            await kv.add_user(user, roles=[APPLICATION])
+            await kv.add_user(user, roles=[APPLICATION], reuse_name=True)
         if predates_auth:
             await site.sh("kvorum auth disable")
             await kv.remove_user(ADMINISTRATOR)

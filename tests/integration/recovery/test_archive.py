@@ -53,7 +53,7 @@ async def test_any_time_equals_a_backup_of_that_time(site, follower):
 
 async def test_leases_and_users_are_those_of_the_time(site, follower):
     await site.kv.put("long", "", ttl=3600)
-    await site.kv.add_user("ann", password="correct horse")
+    await site.kv.add_user("ann", password="correct horse", reuse_name=True)
     await follower.step()
     await site.kv.put("short", "", ttl=60)
     before = now_us()
@@ -69,7 +69,7 @@ async def test_leases_and_users_are_those_of_the_time(site, follower):
 
 
 async def test_users_are_not_those_of_a_later_base(site, follower):
-    await site.kv.add_user("ann", password="correct horse")
+    await site.kv.add_user("ann", password="correct horse", reuse_name=True)
     await site.write(follower, "1")
     await follower.step()
     before = now_us()
