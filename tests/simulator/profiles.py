@@ -580,7 +580,7 @@ def _slow_network(options: Options, delay: int) -> Options:
 
 
 def changing_replicas(options: Options) -> Options:
-    """Raise and lower the number of replicas while members change and fail."""
+    """Raise and lower the number of replicas while members in three zones change and fail."""
     moving = moving_partitions(options)
     return replace(
         moving,

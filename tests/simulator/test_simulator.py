@@ -121,7 +121,7 @@ def test_report_of_an_exception_group_names_the_inner_exceptions() -> None:
 @pytest.mark.slow
 def test_changing_the_number_of_replicas_violates_no_invariant() -> None:
     for report in (
-        run_seed(5, profile=changing_replicas),
+        run_seed(1, profile=changing_replicas),  # its first nodes are in one zone
         run_scenario("counting", 5, profile=changing_replicas),  # several partitions
     ):
         assert not report.failure, report.details

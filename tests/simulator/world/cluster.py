@@ -644,12 +644,13 @@ def _bootstrap(identities: list[int], options: Options) -> peer_pb2.Bootstrap:
     node_count = len(identities)
     names = [f"n{number}" for number, _ in enumerate(identities, 1)]
     members = tuple((name, f"{name}:7400") for name in names)
+    has_spare_nodes = options.partitions > 1 or options.resize_every
     return make_bootstrap(
         cluster_id=b"simulated".ljust(16),
         members=members,
         identities=dict(zip(names, identities, strict=True)),
         partitions=options.partitions,
-        replicas=min(options.replicas, node_count) if options.partitions > 1 else node_count,
+        replicas=min(options.replicas, node_count) if has_spare_nodes else node_count,
         protocol=options.config.protocol,
         initial_cluster_hash=InitialCluster.parse(
             ",".join(f"{name}={name}:7400" for name in names)
