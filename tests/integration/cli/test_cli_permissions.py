@@ -111,7 +111,7 @@ CAPABILITY_COMMANDS = (
 
 LOCAL_COMMANDS = {
     *("up", "down", "grow", "completion", "backup inspect", "backup restore"),
-    *("cert ca", "cert node", "cert client", "cert show"),
+    *("cert ca", "cert node", "cert client", "cert show", "cluster create", "cluster renew"),
 }
 WITH_OWN_LOGINS = {"mirror"}
 """Commands that ignore ``--user``. tests/etcd/test_mirror.py tests their permissions."""
