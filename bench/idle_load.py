@@ -1,5 +1,5 @@
 """``python -m bench.idle_load ENDPOINTS WORKERS``: wait at an empty queue, with one client per
-worker. Prints a line once all workers wait. This module must also run with release 0.8.
+worker. Prints a line once all workers wait. It must also run with the previous release.
 """
 
 import asyncio
