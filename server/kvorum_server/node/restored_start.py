@@ -88,10 +88,10 @@ async def check_not_omitted(member: LocalMember, config: Config, dialler: NodeDi
     if restored is not None:
         raise ConfigError(
             f"{restored.name} serves the restored or recovered cluster "
-            f"{restored.cluster_id.hex()}, but {config.data} has the data of cluster "
+            f"{restored.cluster_id.hex()}, but {config.data} belongs to cluster "
             f"{own.cluster_id.hex()}; to join the new cluster, run `kvorum-server reset` here and "
-            f"`kvorum member add {own.name} {own.address}`; to continue the old one instead, stop "
-            "the nodes of the new one first"
+            f"`kvorum member add {own.name} {own.address}`, or `kvorum member replace` if it is "
+            "a member; to continue the old cluster instead, stop the nodes of the new one first"
         )
     return True
 

@@ -61,6 +61,14 @@ def test_only_a_later_restored_cluster_supersedes_a_member() -> None:
     assert not supersedes(first, PeerHello(fresh=True))
 
 
+def test_second_restore_of_a_backup_supersedes_the_first_but_another_token_does_not() -> None:
+    def restored(cluster_id: bytes, **fields: object) -> PeerHello:
+        return PeerHello(cluster_id=cluster_id, recovered_from=b"a", **fields)
+
+    assert supersedes(restored(b"c"), restored(b"b"))
+    assert not supersedes(restored(b"c", is_starting=True), restored(b"b"))
+
+
 def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
     validate_hello(FRESH, hello(MEMBER, joining=True, initial_cluster_hash=b""))
     with pytest.raises(NotExpected, match="not complete yet"):
