@@ -56,11 +56,17 @@ def main(arguments: Sequence[str]) -> int:
 
 def _start(installation: Installation) -> None:
     name = installation.config.name
-    reason = service.start(
-        installation.config,
-        has_new_options=installation.has_new_options,
-        has_peers=not installation.founds_alone,
-    )
+    try:
+        reason = service.start(
+            installation.config,
+            has_new_options=installation.has_new_options,
+            has_peers=not installation.founds_alone,
+        )
+    except BaseException:
+        # Otherwise systemd could start the node later, and initial_cluster would stay.
+        if installation.founds_alone:
+            installation.postpone_founding()
+        raise
     if reason:
         print(f"{name} is running, and awaits its peers: {reason}")
         return

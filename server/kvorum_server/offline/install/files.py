@@ -93,6 +93,13 @@ class Installation:
         del document["initial_cluster"]
         self._write(CONFIG, document.as_string())
 
+    def postpone_founding(self) -> None:
+        """Like `forbid_founding`, but the next installation of the same file adds the option."""
+        self.forbid_founding()
+        installed = NodeFile.read(self._path(RECORD))
+        installed.options.pop("initial_cluster", None)
+        self._write(RECORD, installed.encode().decode())
+
     def _configuration(self, previous: NodeFile | None, node: NodeFile) -> str:
         present = self._read(CONFIG)
         if previous is not None and present is not None:

@@ -21,7 +21,7 @@ START_SECONDS = 120
 PEER_SECONDS = 5
 """How long a listening node may take to connect to running peers and elect a leader."""
 POLL_SECONDS = 0.2
-LOG_HINT = f"see 'journalctl -u {UNIT}'"
+LOG_HINT = f"see 'journalctl -u {UNIT}', correct the cause, and repeat this command"
 
 
 def require_systemd() -> None:

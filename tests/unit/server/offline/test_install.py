@@ -116,6 +116,12 @@ def test_single_node_that_has_served_never_gets_initial_cluster_again(tmp_path):
         assert not install(tmp_path, node).config.initial_cluster
 
 
+def test_single_node_whose_start_failed_can_create_its_cluster_only_by_a_repetition(tmp_path):
+    install(tmp_path, FIRST).postpone_founding()
+    assert "initial_cluster" not in (tmp_path / CONFIG).read_text()
+    assert install(tmp_path, FIRST).founds_alone
+
+
 @pytest.mark.parametrize("previous", [None, FIRST])
 def test_repetition_completes_an_interrupted_installation(tmp_path, previous):
     if previous:
