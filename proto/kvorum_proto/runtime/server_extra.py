@@ -7,8 +7,10 @@ import functools
 import importlib.util
 import os
 import re
+import shutil
 import subprocess
 import sys
+import sysconfig
 
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.runtime.extras import install_command, server_tool_command
@@ -42,7 +44,13 @@ def installation_problem() -> str | None:
     """Return a message with the remedy if this environment cannot run the server."""
     if _is_installed():
         return None
-    return f"the server is not installed in this environment: {install_command('server')}"
+    problem = "the server is not installed in this environment"
+    # An activated environment comes first on PATH, and hides a server that is installed as a tool.
+    own = os.path.realpath(sysconfig.get_path("scripts"))
+    others = [directory for directory in os.get_exec_path() if os.path.realpath(directory) != own]
+    if other := shutil.which(PROGRAM, path=os.pathsep.join(others)):
+        return f"{problem}; run {other} instead, or install it: {install_command('server')}"
+    return f"{problem}: {install_command('server')}"
 
 
 def server_command() -> list[str]:

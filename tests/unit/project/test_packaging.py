@@ -142,24 +142,33 @@ def test_sdk_and_cli_import_without_server_dependencies() -> None:
 
 
 @pytest.mark.parametrize("arguments", [[], ["verify", "--data", "x"]])
-def test_server_reports_missing_extra(arguments: list[str], tmp_path: Path) -> None:
+def test_server_reports_missing_extra(
+    arguments: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert {*SERVER_ONLY.values(), "kvorum_server"} == set(MODULES)
     program = (
         f"import sys; sys.modules.update(dict.fromkeys({[*SERVER_ONLY.values()]}))\n"
         "from kvorum_server.__main__ import main; main()"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", program, *arguments],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 1
-    assert done.stderr == (
+
+    def error() -> str:
+        done = subprocess.run(
+            [sys.executable, "-c", program, *arguments],
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 1
+        return done.stderr
+
+    monkeypatch.setenv("PATH", os.pathsep.join([str(Path(sys.executable).parent), str(tmp_path)]))
+    assert error() == (
         "kvorum-server: the server is not installed in this environment: "
         f"{install_command('server')}\n"
     )
+    (tmp_path / "kvorum-server").touch(0o755)
+    assert f"; run {tmp_path}/kvorum-server instead" in error()
 
 
 def test_the_lock_file_satisfies_every_range() -> None:
