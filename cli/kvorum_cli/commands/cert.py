@@ -34,6 +34,7 @@ from kvorum_cli.views.output import (
     write_note,
     write_stderr,
 )
+from kvorum_proto.files.node_file import SUFFIX as NODE_FILE_SUFFIX
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.runtime.extras import install_command
 from kvorum_proto.text.quoting import as_typed
@@ -145,6 +146,9 @@ def node(name: str, hosts: tuple[str, ...], directory: Path, days: int, force: b
     if made.certificate.hosts == LOCAL_HOSTS:
         write_note("without --host, only clients on the node's machine can verify the certificate")
     files = made.files
+    if (directory / f"{name}{NODE_FILE_SUFFIX}").exists():
+        write_line(f"next, update the node's file: kvorum cluster renew {as_typed(directory)}")
+        return
     write_line(f"copy {files.ca.name}, {files.certificate.name} and {files.key.name} to the node:")
     write_line(
         f"  kvorum-server --tls-ca {files.ca.name} --tls-certificate "

@@ -24,6 +24,7 @@ from kvorum_cli.settings import (
     Command,
     UserPath,
     settings,
+    tls_paths,
 )
 from kvorum_cli.views.output import write_json, write_line, write_note, write_stderr
 from kvorum_proto.text.quoting import as_typed
@@ -208,9 +209,15 @@ def _check_unused(
 def _prepare_certificate(directory: Path, name: str) -> str:
     """Raise Stop if the user's files cannot be written. Return the endpoints for them."""
     require_cryptography()
-    from kvorum_cli.certificates import check_new_user
+    from kvorum_cli.certificates import Files, check_new_user
     from kvorum_cli.cluster_directory import ClusterDirectory
 
+    if tls_paths(settings())["tls_ca"] and not Files(directory, name).ca.exists():
+        # The usual advice, to create a CA, would yield a certificate that the cluster rejects.
+        raise Stop(
+            Exit.NOT_FOUND,
+            f"there is no CA in {directory}; pass the directory of the cluster's CA as --directory",
+        )
     check_new_user(directory, name)
     cluster = ClusterDirectory.find(directory)
     if cluster is None:

@@ -70,6 +70,7 @@ def test_rejected_addition_changes_neither_the_cluster_nor_the_directory(kvorum)
     ]:
         assert message in kvorum(f"member add {arguments}", code)
     kvorum("user add mail --new-certificate --directory other", Exit.REFUSED)
+    assert "as --directory" in kvorum("user add mail --new-certificate", Exit.NOT_FOUND)
     assert (kvorum("member list"), set(Path().rglob("*.node"))) == (members, files)
     assert "initial_cluster" in NodeFile.read(Path("prod/n1.node")).options
 

@@ -119,7 +119,8 @@ def test_existing_directory_is_not_overwritten(kvorum):
 
 def test_renewal_replaces_every_certificate_and_keeps_the_old_ones(kvorum):
     kvorum("cluster create prod n1=10.0.0.1")
-    kvorum("cert node n1 --host 10.0.0.1 --host balancer --force --directory prod")
+    hint = kvorum("cert node n1 --host 10.0.0.1 --host balancer --force --directory prod")
+    assert "kvorum cluster renew prod" in hint
     kvorum("cert client system:ann --browser --directory prod")
     before, old = serials(), node("n1")
     result = json.loads(kvorum("cluster renew prod --days 30 --output json"))
