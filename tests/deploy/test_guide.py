@@ -73,9 +73,8 @@ def running_service(host):
     assert int(output.split()[-1]) > 100
 
 
-def connect_service(admin, service):
+def connect_service(admin):
     (commands,) = blocks("Connect a service")
-    service.sh("mkdir -p /etc/billing")
     type_in(admin, commands)
 
 
@@ -114,10 +113,16 @@ def test_one_node_grows_to_three_under_load_and_survives_each_procedure(network)
     (start,) = blocks("One machine")
     assert len(start) <= 8
     # With one partition, each new node would get a replica without the last step of the growth.
-    type_in(n1, [line + " --partitions 4" * ("cluster create" in line) for line in start])
+    type_in(n1, [*start[:2], f"{start[2]} --partitions 4"])
+    # After a failed installation, a later start by systemd must not keep `initial_cluster`.
+    n1.sh("ip address delete 10.0.0.1/24 dev eth0")
+    assert "cannot listen" in n1.sh(start[3][2:], code=1)
+    assert "initial_cluster" not in (n1.files / CONFIG).read_text()
+    n1.sh("ip address add 10.0.0.1/24 dev eth0")
+    type_in(n1, start[3:])
     assert "none of your roles" in n1.sh("/opt/kvorum/bin/kvorum put other/key value", Exit.REFUSED)
     n1.sh("export PATH=$PATH:/opt/kvorum/bin && cp prod/n1.node first.node")
-    connect_service(n1, service)
+    connect_service(n1)
 
     with running_service(service):
         add, (replicas, doctor) = blocks("Grow to three nodes")
@@ -126,7 +131,7 @@ def test_one_node_grows_to_three_under_load_and_survives_each_procedure(network)
         type_in(n1, [*for_node(3, add), replicas])
         report = n1.sh(doctor[2:], Exit.UNHEALTHY)  # there is no backup yet
         assert "the cluster tolerates 1 more node failure" in report
-        connect_service(n1, service)
+        connect_service(n1)
         assert "10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400" in service.sh("cat /etc/billing/*.env")
 
         # n1 has not received a new file since it was the only node.
@@ -135,13 +140,13 @@ def test_one_node_grows_to_three_under_load_and_survives_each_procedure(network)
         assert "awaits its peers" in n1.sh("kvorum-server install prod/n1.node")
         assert "installed one" in n1.sh("kvorum-server install first.node", code=1)
         rejoin, replace, forget = blocks("Replace a node")
-        type_in(n1, [*add[:1], *rejoin])
+        type_in(n1, rejoin)
         until(n1, "kvorum doctor | grep tolerates")
 
         type_in(n1, [*replace, *for_node(4, add[2:])])
         until(n1, "! kvorum member list | grep -w n2")
         until(n2, "! systemctl is-active kvorum")
-        type_in(n1, [*add[:1], *forget])
+        type_in(n1, forget)
 
         nodes = {1: n1, 3: n3, 4: n4}
         processes = [node.node_process for node in nodes.values()]
@@ -151,7 +156,7 @@ def test_one_node_grows_to_three_under_load_and_survives_each_procedure(network)
         for number in nodes:
             type_in(n1, for_node(number, install))
             until(n1, f"kvorum status --output json | grep {serial_in(n1, f'prod/n{number}.pem')}")
-        connect_service(n1, service)
+        connect_service(n1)
         assert [node.node_process for node in nodes.values()] == processes
         assert "# too noisy" in (n3.files / CONFIG).read_text()
 
@@ -173,10 +178,9 @@ def test_three_nodes_start_in_turn_and_get_a_new_ca(network):
     reports = [type_in(admin, for_node(number, install)) for number in nodes]
     assert ["awaits its peers" in report for report in reports] == [True, True, False]
     type_in(admin, first_write)
-    connect_service(admin, service)
+    connect_service(admin)
     assert type_in(admin, install[-1:]) == "n1 serves at 10.0.0.1:7400\n"
 
-    admin.sh(". prod/admin.env")
     (backup_user,) = blocks("Continuous backup")
     type_in(admin, backup_user)
     as_user = "setpriv --reuid kvorum --regid kvorum --clear-groups /opt/kvorum/bin/kvorum"
