@@ -79,6 +79,10 @@ def restored_disk(state, directory, partitions=None):
 
 def _check_catalog_and_leases(site, file):
     header, catalog = header_of(file), catalog_of(site.node)
+    # These two fields identify the cluster that has the users, which is now a new one.
+    for users in (header["users"], catalog["users"]):
+        users.ClearField("cluster_id")
+        users.ClearField("version")
     for name in header.keys() - {"cluster_id"}:
         found, saved = catalog[name], header[name]
         assert found == saved, f"the restored cluster has wrong {name}: {found} instead of {saved}"
