@@ -181,6 +181,11 @@ def test_three_nodes_start_in_turn_and_get_a_new_ca(network):
     connect_service(admin)
     assert type_in(admin, install[-1:]) == "n1 serves at 10.0.0.1:7400\n"
 
+    nodes[1].sh("/opt/kvorum/bin/kvorum-server install n1.node --root image")
+    assert (nodes[1].files / "root/image" / CONFIG).exists()
+    hidden = "cp -a /opt/kvorum venv && venv/bin/python -m kvorum_server install n1.node"
+    assert "cannot read /root" in nodes[1].sh(hidden, code=1)
+
     (backup_user,) = blocks("Continuous backup")
     type_in(admin, backup_user)
     as_user = "setpriv --reuid kvorum --regid kvorum --clear-groups /opt/kvorum/bin/kvorum"
