@@ -97,7 +97,8 @@ class AsyncClient(
         token: A token from an earlier login, instead of a password. Defaults to `KVORUM_TOKEN`.
         namespace: A prefix for all keys, and for the names of locks, queues and similar objects.
             With `namespace="team-a"`, `kv.put("x", ...)` writes `team-a/x`, and `kv.scan()` reads
-            only keys under `team-a/`. Required if `KVORUM_NAMESPACE` is set; False means none.
+            only keys under `team-a/`. Defaults to `KVORUM_NAMESPACE`, unless that is empty. False
+            means no namespace.
         tracing: Whether to record an OpenTelemetry span for each call, if the application has set a
             tracer provider.
 

@@ -173,18 +173,15 @@ class KeyClient(KeyValue):
         """Release the leases of recipes, which only `AsyncClient` has."""
 
     def _caller_type(self, namespace: Bytes | Literal[False] | None) -> Callable[..., Caller]:
-        # Using the variable would hide the keys that the program has written without a namespace.
-        if namespace is None and (name := self._variables.get(NAMESPACE_VARIABLE)):
-            raise InvalidRequest(
-                f"{NAMESPACE_VARIABLE} is {name!r}, but the library does not apply it; pass "
-                f"namespace=os.environ[{NAMESPACE_VARIABLE!r}], or namespace=False to use the keys "
-                "outside any namespace"
-            )
-        if namespace is None or namespace is False:
+        source = "the namespace"
+        if namespace is None:
+            source = NAMESPACE_VARIABLE
+            namespace = self._variables.get(NAMESPACE_VARIABLE) or False
+        if namespace is False:
             return Caller
         if isinstance(namespace, str):
             try:
-                check_stray_characters(f"the namespace {namespace!r}", namespace)
+                check_stray_characters(f"{source} {namespace!r}", namespace)
             except ValueError as error:
                 raise InvalidRequest(f"{error}, or pass it to the library as bytes") from None
         return partial(NamespacedCaller, namespace)

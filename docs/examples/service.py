@@ -15,7 +15,7 @@ NAME = f"{socket.gethostname()}:{os.getpid()}"
 @asynccontextmanager
 async def lifespan(app):
     async with (
-        AsyncClient(namespace=os.environ.get("KVORUM_NAMESPACE")) as kv,
+        AsyncClient() as kv,
         kv.typed(JSON).view(key="config") as config,  # a local copy that stays up to date
         kv.party("web").join(NAME),  # listed until this process stops or crashes
         asyncio.TaskGroup() as tasks,

@@ -44,7 +44,9 @@ class Namespace:
 
     def __init__(self, name: Bytes) -> None:
         encoded = as_bytes(name, "namespace")
-        if not 0 < len(encoded) <= NAMESPACE_BYTES_MAX:
+        if not encoded:
+            raise InvalidRequest("the namespace is empty; give a name, or namespace=False for none")
+        if len(encoded) > NAMESPACE_BYTES_MAX:
             raise InvalidRequest(
                 f"the namespace has {len(encoded)} bytes; it must have 1 to {NAMESPACE_BYTES_MAX}"
             )

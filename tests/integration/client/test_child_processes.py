@@ -23,7 +23,7 @@ def in_child(function, context=None):
         return pool.submit(function).result()
 
 def count_visit():
-    with kvorum.Client(namespace=os.environ.get("KVORUM_NAMESPACE")) as kv:
+    with kvorum.Client() as kv:
         kv.increment("visits")
 
 def endpoints():

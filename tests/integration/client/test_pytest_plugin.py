@@ -56,7 +56,7 @@ def test_guide_examples_pass_with_xdist(tmp_path: Path) -> None:
 
 
 ISOLATION = """
-import os, pytest
+import os, kvorum, pytest
 seen, locks = [], []
 
 async def use(kv):
@@ -74,6 +74,8 @@ async def test_first(kvorum_async_client, kvorum_client, kvorum_namespace):
     assert os.environ["KVORUM_ENDPOINTS"] == seen[0][0]
     assert os.environ["KVORUM_NAMESPACE"] == kvorum_namespace
     assert "KVORUM_TLS_CA" not in os.environ
+    async with kvorum.AsyncClient() as application:
+        assert (await application.get("key")).text == "value"
 
 @pytest.mark.asyncio(loop_scope="session")
 async def test_same_node_new_namespace(kvorum_async_client):

@@ -5,6 +5,7 @@ import io
 import pytest
 
 from kvorum import AsyncClient, Client, InvalidRequest
+from kvorum.limits import KvorumStorage
 from kvorum.testing import Cluster
 from kvorum_cli.main import run
 from kvorum_server.config.errors import ConfigError
@@ -25,24 +26,35 @@ def test_namespace_with_stray_characters_is_accepted_only_as_bytes(node, name, m
         node.client(namespace=name)
     assert repr(name) in str(raised.value)
     monkeypatch.setenv("KVORUM_NAMESPACE", name)
+    with pytest.raises(InvalidRequest, match="KVORUM_NAMESPACE"):
+        Client(node.endpoints)
     assert run(["--endpoints", node.endpoints, "put", "key", "new"]) != 0
     assert repr(name) in capsys.readouterr().err
     assert run(["--endpoints", node.endpoints, "--namespace", "", "get", f"{name}/key"]) == 0
     assert capsys.readouterr().out == "kept\n"
 
 
-def test_namespace_variable_requires_the_argument(node, monkeypatch):
+async def test_namespace_variable_is_the_default_of_the_argument(node, monkeypatch):
     monkeypatch.setenv("KVORUM_NAMESPACE", "team")
-    for kind in (Client, AsyncClient):
-        with pytest.raises(InvalidRequest, match=r"KVORUM_NAMESPACE is 'team'.*namespace=False"):
-            kind(node.endpoints)
-    with Client(node.endpoints, namespace="team") as team:
-        team.put("key", "inside")
-    with Client(node.endpoints, namespace=False) as kv:
-        assert kv.get("team/key").text == "inside"
+    for key, namespace in (("default", None), ("named", "other"), ("outside", False)):
+        with Client(node.endpoints, namespace=namespace) as kv:
+            kv.put(f"{key}.v", "")
+    async with AsyncClient(node.endpoints) as kv:
+        await kv.put("async.v", "")
+    with pytest.raises(InvalidRequest, match=r"is empty.*namespace=False"):
+        Client(node.endpoints, namespace="")
     monkeypatch.setenv("KVORUM_NAMESPACE", "")
     with Client(node.endpoints) as kv:
-        assert kv.get("team/key").text == "inside"
+        keys = [item.key for item in kv.scan(match="*.v")]
+    assert keys == [b"other/named.v", b"outside.v", b"team/async.v", b"team/default.v"]
+
+
+def test_rate_limits_use_the_namespace_variable_unless_the_uri_has_one(node, monkeypatch):
+    monkeypatch.setenv("KVORUM_NAMESPACE", "web")
+    for path, count in (("", 1), ("/web", 2), ("/api", 1)):
+        storage = KvorumStorage(f"kvorum://{node.endpoints}{path}")
+        with storage.client:
+            assert storage.incr("hits", 600) == count
 
 
 @pytest.mark.parametrize(("value", "problem"), [('"data"', "quotes"), ("data\r", "character")])
