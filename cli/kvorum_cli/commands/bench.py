@@ -18,6 +18,7 @@ BAR_WIDTH = 24
 
 @click.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum bench put --in-flight 256 --seconds 10
     kvorum bench get --in-flight 1

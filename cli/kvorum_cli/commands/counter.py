@@ -38,6 +38,7 @@ def get(name: str, striped: bool) -> None:
 
 @counter.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum counter add orders
     kvorum counter add orders 12
@@ -72,7 +73,7 @@ def add(name: str, number: int, striped: bool, holding: list[Fence] | None) -> N
         _print(total)
 
 
-@counter.command("set", cls=Command, examples="kvorum counter set orders 0")
+@counter.command("set", cls=Command, writes=True, examples="kvorum counter set orders 0")
 @click.argument("name")
 @click.argument("number", type=INT64)
 @striped_option

@@ -27,6 +27,7 @@ from kvorum_cli.views.output import (
 
 @click.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum delete greeting
     kvorum delete --prefix user/

@@ -22,7 +22,7 @@ from kvorum_cli.commands.watch import ending_with_reader
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import FinalStop, run_while_held
-from kvorum_cli.settings import Command, settings
+from kvorum_cli.settings import Command, reject_empty_namespace, settings
 from kvorum_cli.views.output import escape, json_field, name_of, write_json, write_line
 
 
@@ -64,6 +64,7 @@ def elect(
         return Exit.OK
     if not command:
         raise click.UsageError("the command is missing: kvorum elect NAME -- COMMAND")
+    reject_empty_namespace()
     where = ClusterEndpoints(settings())
     candidate = whoami().encode() if value is None else os.fsencode(value)
     retried_codes: set[int] = set()  # the exit codes after which --again campaigns again

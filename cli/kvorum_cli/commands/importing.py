@@ -51,6 +51,7 @@ BATCH_BYTES_MAX = 4 << 20
 @click.command(
     "import",
     cls=Command,
+    writes=True,
     examples="""
     kvorum import keys.jsonl --dry-run
     kvorum import keys.jsonl --strip-prefix staging/ --add-prefix production/
@@ -65,7 +66,7 @@ BATCH_BYTES_MAX = 4 << 20
     metavar="PREFIX",
     help="Remove this prefix, which every key must have.",
 )
-@click.option("--add-prefix", default="", metavar="PREFIX", help="Then prepend this to every key.")
+@click.option("--add-prefix", metavar="PREFIX", help="Then prepend this to every key.")
 @click.option(
     "--format", "file_format", type=click.Choice(FORMATS), help="Format of FILE. [detected]"
 )
@@ -81,7 +82,7 @@ BATCH_BYTES_MAX = 4 << 20
 def import_(
     file: str,
     strip_prefix: str,
-    add_prefix: str,
+    add_prefix: str | None,
     file_format: str | None,
     allow_partial: bool,
     leased: str | None,
@@ -94,6 +95,8 @@ def import_(
     expands. Existing keys are overwritten. The whole input is checked before the first write. The
     writes are not atomic; after an error, run the command again.
     """
+    if add_prefix == "":
+        raise click.UsageError("--add-prefix is empty; give a prefix, or omit the option")
     name = input_name(file)
     with tempfile.TemporaryFile() as temporary:
         spool = Spool(temporary)
@@ -111,7 +114,7 @@ def import_(
                 if reader.is_empty and is_stream(file, opened) and not allow_partial:
                     raise empty_stream(file, "use --allow-partial")
                 old = os.fsencode(strip_prefix)
-                new = os.fsencode(add_prefix)
+                new = os.fsencode(add_prefix or "")
                 # In a pipeline, the preceding command may be drawing its own progress bar.
                 with progress_bar("checking", hidden=not opened.seekable()) as show:
                     _read(reader, spool, old, new, show)

@@ -97,6 +97,7 @@ def optional_bytes(argument: str | None) -> bytes | None:
 
 @click.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum put greeting hello
     kvorum put picture --file ./picture.png
@@ -353,6 +354,7 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
 
 @click.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum cas greeting --expect hello --set bye
     kvorum cas job/17 --expect-absent --set taken
@@ -435,6 +437,7 @@ async def _compare_and_set(
 
 @click.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum incr visits
     kvorum incr stock --by -3 --min 0

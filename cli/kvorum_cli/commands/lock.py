@@ -47,6 +47,7 @@ wait_children_option = click.option(
 
 @click.command(
     cls=Command,
+    writes=True,
     waits_for="the lock",
     examples="""
     kvorum lock nightly -- ./job.sh

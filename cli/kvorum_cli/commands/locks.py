@@ -46,7 +46,7 @@ def list_locks(name: str | None) -> None:
     print_renderables(console(settings().color), table)
 
 
-@locks.command("break", cls=Command, examples="kvorum locks break nightly 4711")
+@locks.command("break", cls=Command, writes=True, examples="kvorum locks break nightly 4711")
 @click.argument("name")
 @click.argument("token", type=click.IntRange(min=1))
 def break_lock(name: str, token: int) -> None:

@@ -148,7 +148,7 @@ def _check_options(options: Mapping[str, Any]) -> None:
                 f"use --source-{name} or --destination-{name}"
             )
     for field in ("endpoints", "namespace", "transport", "balancing"):
-        if getattr(chosen, field) is not None:
+        if getattr(chosen, field) not in (None, False):
             raise click.UsageError(f"--{field} does not apply to this command; omit it")
 
 

@@ -65,6 +65,7 @@ def queue(context: click.Context) -> None:
 
 @queue.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum queue push mail 'to: ada'
     kvorum queue push pictures --file ./picture.png
@@ -116,6 +117,7 @@ def push(
 
 @queue.command(
     cls=Command,
+    writes=True,
     waits_for="a job",
     examples="""
     kvorum queue pop mail --retry-delay 5s --deliveries-max 10 -- ./send.sh
@@ -239,7 +241,7 @@ def _content(job: Job | JobInfo) -> dict[str, object]:
     return fields
 
 
-@queue.command(cls=Command, examples="kvorum queue pause mail")
+@queue.command(cls=Command, writes=True, examples="kvorum queue pause mail")
 @click.argument("name")
 @holding_option
 def pause(name: str, holding: list[Fence] | None) -> None:
@@ -259,7 +261,7 @@ def pause(name: str, holding: list[Fence] | None) -> None:
     _report_pause(name, is_paused=True)
 
 
-@queue.command(cls=Command, examples="kvorum queue resume mail")
+@queue.command(cls=Command, writes=True, examples="kvorum queue resume mail")
 @click.argument("name")
 @holding_option
 def resume(name: str, holding: list[Fence] | None) -> None:
@@ -427,7 +429,7 @@ def _local_time(seconds: float) -> str:
     return f"{datetime.fromtimestamp(seconds).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
-@queue.command(cls=Command, examples="kvorum queue remove mail 4711")
+@queue.command(cls=Command, writes=True, examples="kvorum queue remove mail 4711")
 @click.argument("name")
 @click.argument("job", type=JOB_ID)
 @holding_option
@@ -444,6 +446,7 @@ def remove(name: str, job: int, holding: list[Fence] | None) -> None:
 
 @queue.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum queue retry mail
     kvorum queue retry mail 4711
@@ -469,6 +472,7 @@ def retry(name: str, job: int | None, holding: list[Fence] | None) -> None:
 
 @queue.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum queue clear mail --state failed
     kvorum queue clear mail --yes

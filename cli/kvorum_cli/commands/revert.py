@@ -39,6 +39,7 @@ DIFF_LINES_MAX = 2000
 
 @click.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum revert config/color --before 42
     kvorum revert --prefix config/ --to '10m ago'

@@ -53,6 +53,7 @@ escape.
 
 @click.command(
     cls=Command,
+    writes=True,
     examples="""
     kvorum txn --file transfer.txn
     printf 'when\\n absent a\\nthen\\n put a 1\\n' | kvorum txn

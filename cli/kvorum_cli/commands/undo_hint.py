@@ -12,7 +12,7 @@ from kvorum_cli.views.output import write_note
 from kvorum_proto.text.quoting import as_typed
 from kvorum_proto.text.times import MICROSECOND
 
-CONNECTION = ("endpoints", "transport", *TLS_VARIABLES, "user", "password_file", "namespace")
+CONNECTION = ("endpoints", "transport", *TLS_VARIABLES, "user", "password_file")
 """The global options that the printed command repeats, so that it reaches the same keys."""
 
 
@@ -83,11 +83,14 @@ class UndoHint:
         words += self.options
         words += ["--to", target]
         chosen = settings()
-        # Unlike the other settings, a namespace is printed even if it comes from the environment.
-        chosen = chosen._replace(namespace=chosen.namespace_or_default or chosen.namespace)
         for field in CONNECTION:
             if (value := getattr(chosen, field)) is not None:
                 words += [f"--{field.replace('_', '-')}", value]
+        # Unlike the other settings, a namespace is printed even if it comes from the environment.
+        if chosen.namespace is False:
+            words.append("--no-namespace")
+        elif chosen.namespace_or_default:
+            words += ["--namespace", chosen.namespace_or_default]
         caution = " (check its preview for other keys)" if self.is_wider else ""
         omitted = []
         if self.writes_ttls:

@@ -26,7 +26,7 @@ from kvorum_cli.commands.kv import optional_bytes
 from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.event_command import EventCommand
-from kvorum_cli.settings import INT64_MAX, Command, Number, settings
+from kvorum_cli.settings import INT64_MAX, Command, Number, reject_empty_namespace, settings
 from kvorum_cli.views.output import (
     as_variable,
     escape,
@@ -128,6 +128,8 @@ def watch(
         raise click.UsageError("--batch requires --exec")
     if batch and (first or previous or limit):
         raise click.UsageError("--batch cannot be combined with --from, --previous or --limit")
+    if command is not None:
+        reject_empty_namespace()  # COMMAND inherits the namespace, and may write
     name = optional_bytes(key)
     stem = optional_bytes(prefix)
 
