@@ -77,6 +77,11 @@ BATCH_BYTES_MAX = 4 << 20
     help="How to import keys with a lease but no TTL.",
 )
 @click.option("--drop-flags", is_flag=True, help="Import Consul's keys without their flags.")
+@click.option(
+    "--env-reader",
+    type=click.Choice(["dotenv"]),
+    help="Read a .env file as python-dotenv does, even where sh differs.",
+)
 @click.option("--dry-run", is_flag=True, help="Check FILE and count existing keys; write nothing.")
 @holding_option
 def import_(
@@ -87,13 +92,14 @@ def import_(
     allow_partial: bool,
     leased: str | None,
     drop_flags: bool,
+    env_reader: str | None,
     dry_run: bool,
     holding: list[Fence] | None,
 ) -> None:
     """FILE, or '-' for standard input, is the output of 'kvorum export', 'kvorum scan -o json',
-    'etcdctl get -w json' or 'consul kv export', or a .env file, which python-dotenv reads and
-    expands. Existing keys are overwritten. The whole input is checked before the first write. The
-    writes are not atomic; after an error, run the command again.
+    'etcdctl get -w json' or 'consul kv export', or a .env file. Existing keys are overwritten.
+    The whole input is checked before the first write. The writes are not atomic; after an error,
+    run the command again.
     """
     if add_prefix == "":
         raise click.UsageError("--add-prefix is empty; give a prefix, or omit the option")
@@ -109,6 +115,7 @@ def import_(
                     allow_partial=allow_partial,
                     leased=leased,
                     drop_flags=drop_flags,
+                    env_reader=env_reader,
                 )
                 # An empty file is valid, because it is the export of an empty range.
                 if reader.is_empty and is_stream(file, opened) and not allow_partial:

@@ -135,6 +135,7 @@ class EntryReader:
         allow_partial: bool = False,
         leased: str | None = None,
         drop_flags: bool = False,
+        env_reader: str | None = None,
     ) -> None:
         self._stream = JsonStream(file)
         self._format = self._given_format = file_format
@@ -142,6 +143,7 @@ class EntryReader:
         self._allow_partial = allow_partial
         self._leased = leased
         self._drop_flags = drop_flags
+        self._env_reader = env_reader
         self._marks = Counter[str]()
         """Counting also works for exports that were concatenated or sorted."""
         self.is_empty = not self._stream.peek()
@@ -160,7 +162,7 @@ class EntryReader:
 
     def _variables(self) -> Iterator[tuple[int, FileEntry]]:
         first_line = self._stream.line
-        for line, name, value in read_env(self._stream.rest(), first_line):
+        for line, name, value in read_env(self._stream.rest(), first_line, self._env_reader):
             yield line, FileEntry(name, value)
 
     def _checked_leases(

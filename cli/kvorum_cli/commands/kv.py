@@ -226,7 +226,7 @@ def scan(
     """Prints one line per item: key, tab, value. Newlines, tabs, backslashes and non-text bytes are
     escaped as \\n, \\t, \\\\ and \\xff. Use --output json to get the exact bytes.
 
-    With --env, prints a .env file for sh and for python-dotenv, which 'kvorum import' uses. Prints
+    With --env, prints a .env file for sh and for python-dotenv. Prints
     nothing and fails if no key matches, a key is not a valid name, a value is not text, or the two
     readers need different quoting.
 

@@ -302,11 +302,16 @@ def test_ring_encodes_a_binary_key_in_json(kvorum):
 def test_env_file_round_trips_through_a_prefix(kvorum: Shell, tmp_path: Path) -> None:
     file = tmp_path / ".env"
     file.write_text("export B=it's $5\nA=1 # one\n")
-    assert "imported 2 keys" in kvorum("import", str(file), "--add-prefix", "env/")
+    command = ("import", str(file), "--add-prefix", "env/")
+    assert "line 1: sh and python-dotenv read the value of B" in kvorum(*command, code=2)
+    assert "imported 2 keys" in kvorum(*command, "--env-reader", "dotenv")
     scan = ("scan", "--prefix", "env/", "--env")
     assert "--env-reader" in kvorum(*scan, code=5)
     assert kvorum(*scan, "--env-reader", "dotenv") == "A='1'\nB='it\\'s $5'\n"
     assert "no key matches" in kvorum("scan", "--prefix", "typo/", "--env", code=1)
+    file.write_text("B=2\nA=1\n")
+    file = file.rename(tmp_path / "SHOP.ENV")
+    assert "imported 2 keys" in kvorum("import", str(file))
     properties = file.rename(tmp_path / "shop.properties")
     assert "--format env" in kvorum("import", str(properties), code=2)
     assert "imported 2 keys" in kvorum("import", str(properties), "--format", "env")

@@ -39,15 +39,91 @@ EXPECTED = [
 ]
 
 
-def read(data):
-    entries = EntryReader(io.BytesIO(data), may_be_env=True)
+def read(data, reader=None):
+    entries = EntryReader(io.BytesIO(data), may_be_env=True, env_reader=reader)
     return [(line, entry.key.decode(), entry.value.decode()) for line, entry in entries]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])
 def test_file_is_read_as_by_python_dotenv(encoding, ending):
-    assert read(FILE.replace("\n", ending).encode(encoding)) == EXPECTED
+    assert read(FILE.replace("\n", ending).encode(encoding), "dotenv") == EXPECTED
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        ("'pa$word'", "pa$word"),
+        ("'${HOME}/${UNSET}' # in $HOME", "${HOME}/${UNSET}"),
+        (r"'it\'s \$5\n'", r"it's \$5\n"),
+        ("${LITERAL}", "${NAME}"),
+        ("5 # costs $5, or '${UNSET}'", "5"),
+        (r"^\w+$", r"^\w+$"),
+        ('"5 $ or 5$"', "5 $ or 5$"),
+        (r'"C:\\${NAME}"', r"C:\ada"),
+        ('"it\'s ${NAME}"', "it's ada"),
+        ('{"user": "${NAME}"}', '{"user": "ada"}'),
+        ("${UNSET:-http://a:80/}${NAME:-b}${EMPTY:-}", "http://a:80/ada"),
+    ],
+)
+def test_ordinary_dollar_needs_no_reader(written, value):
+    text = f"NAME=ada\nEMPTY=\nLITERAL='${{NAME}}'\nexport VALUE = {written}\n"
+    assert read(text.encode())[-1] == (4, "VALUE", value)
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        (r'"secret\$word"', r"secret\$word"),
+        ("secret$NAME", "secret$NAME"),
+        ('"$2b$12$secret"', "$2b$12$secret"),
+        ("$(secret)", "$(secret)"),
+        ("$'secret'", "$'secret'"),
+        ("secret'${NAME}'", "secret'ada'"),
+        ("${UNSET:=secret}", "${UNSET:=secret}"),
+        ("${EMPTY:-secret}", ""),
+        ("${UNSET:-a${NAME}b}", "a${NAMEb}"),
+        (r"'secret\\'", "secret\\"),
+        ("'${:-$}{secret}'", "${secret}"),
+    ],
+)
+def test_value_that_sh_reads_differently_needs_a_reader(written, value):
+    data = f"NAME=ada\nEMPTY=\nVALUE={written}\n".encode()
+    with pytest.raises(InputError, match=r"VALUE.*--env-reader dotenv") as raised:
+        read(data)
+    assert raised.value.line == 3
+    assert "secret" not in str(raised.value)
+    assert read(data, "dotenv")[-1] == (3, "VALUE", value)
+
+
+@settings(max_examples=40)
+@given(
+    st.lists(
+        st.tuples(
+            st.sampled_from("'\""),
+            st.lists(
+                st.sampled_from(
+                    [*"$$${}:-=#?!*@(/ 1AE\nü", "${A", "${E", "${U", ":-", "\\$", "\\\\"]
+                ),
+                max_size=6,
+            ),
+        ),
+        min_size=50,
+        max_size=50,
+    )
+)
+def test_quoted_value_is_rejected_or_read_as_by_sh(cases):
+    start = "A=a\nE=\n"
+    script = start
+    values = []
+    for quote, parts in cases:
+        line = f"V={quote}{''.join(parts)}{quote}\n"
+        with suppress(InputError):
+            values.append(read((start + line).encode())[-1][2])
+            script += f"{line}printf '%s\\0' \"$V\"\n"
+    assert (
+        subprocess.check_output(["sh"], input=script.encode()).decode().split("\0")[:-1] == values
+    )
 
 
 @pytest.mark.parametrize(
@@ -67,7 +143,7 @@ def test_reference_is_expanded_from_earlier_lines_the_environment_or_a_default(m
     assert [value for _, _, value in read(text)] == ["d1o", "1"]
 
 
-@pytest.mark.parametrize("line", [b"B=${LATER}", b"B='x${LATER}'", b"A=${LATER}\nB=${A}\nA=2"])
+@pytest.mark.parametrize("line", [b"B=${LATER}", b'B="x${LATER}"', b"A=${LATER}\nB=${A}\nA=2"])
 def test_undefined_reference_is_rejected(line):
     with pytest.raises(InputError, match=r"\$\{LATER\} is not defined") as raised:
         read(b"\nA=1\n" + line + b"\nLATER=1\n")
@@ -75,7 +151,7 @@ def test_undefined_reference_is_rejected(line):
 
 
 def test_missing_extra_is_named(monkeypatch):
-    monkeypatch.setitem(sys.modules, "dotenv", None)
+    monkeypatch.setitem(sys.modules, "dotenv.parser", None)
     with pytest.raises(Stop, match=r" install .*\[dotenv\]"):
         read(b"A=1")
 
@@ -98,7 +174,10 @@ def test_reader_gets_the_printed_values(reader, parts):
     text = "\n".join(lines.values())
     expected = [values[name] for name in lines]
     if reader != "sh":
-        assert [value for _, _, value in read(text.encode())] == expected
+        assert [value for _, _, value in read(text.encode(), reader)] == expected
+    for name, line in lines.items():
+        with suppress(*[InputError] if reader else []):
+            assert read(line.encode()) == [(1, name, values[name])]
     if reader != "dotenv" and lines:
         script = f"{text}\nprintf '%s\\0' " + " ".join(f'"${name}"' for name in lines)
         printed = subprocess.check_output(["sh"], input=script.encode())
