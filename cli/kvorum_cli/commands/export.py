@@ -13,7 +13,7 @@ import click
 
 from kvorum import AsyncClient, Compacted, Item, LeaseInfo
 from kvorum_cli.calls import call
-from kvorum_cli.commands.key_files import ExportWriter, FileEntry
+from kvorum_cli.commands.key_files import EMPTY_EXPORT, ExportWriter, FileEntry
 from kvorum_cli.commands.kv import at_option, match_option, optional_bytes, stale_option
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.input_files import standard_output
@@ -87,6 +87,8 @@ def _export_to_standard_output(
             except OSError:
                 discard(sys.stdout)
             raise
+    if not writer.count and not output.isatty() and not output.seekable():
+        output.write(EMPTY_EXPORT.encode())
 
 
 async def _write(items: AsyncIterator[Item], expiries: Expiries, writer: ExportWriter) -> int:

@@ -28,6 +28,8 @@ them is incomplete. A separate trailer would break scripts that expect a key in 
 """
 _MARK_BY_ENDING = {" \t }": "first", "\t \t}": "last"}
 """Exports of release 0.8 and earlier have whitespace before the closing brace instead."""
+EMPTY_EXPORT = " "
+"""What an export of no keys writes to a pipe, because a failed command leaves the pipe empty."""
 FORMATS = ("kvorum", "consul", "etcd", "env")
 TTL_SECONDS_MAX = 1e15
 """A larger TTL does not fit in a request. The cluster enforces a lower limit."""
@@ -145,8 +147,13 @@ class EntryReader:
         self._drop_flags = drop_flags
         self._env_reader = env_reader
         self._marks = Counter[str]()
-        """Counting also works for exports that were concatenated or sorted."""
-        self.is_empty = not self._stream.peek()
+        self._previous_mark: object = None
+        self._opened = 0
+        """The number of "first" marks that an unmarked entry follows. Each needs a "last" mark.
+
+        This also holds for exports that were concatenated or sorted, or have a copied line.
+        """
+        self.is_empty = not self._stream.peek() and not self._stream.ended_with(EMPTY_EXPORT)
 
     def __iter__(self) -> Iterator[tuple[int, FileEntry]]:
         # No line of a .env file starts like a JSON object or array.
@@ -186,11 +193,11 @@ class EntryReader:
         while first := stream.peek():
             line = stream.line
             if stream.starts_with(_ENTRY_START):
-                fields = stream.value()
+                fields = _as_fields(line, stream.value())
                 if stream.line == line:  # in a multi-line entry, the whitespace is indentation
                     for ending, mark in _MARK_BY_ENDING.items():
                         if stream.ended_with(ending):
-                            self._marks[mark] += 1
+                            fields[MARK_FIELD] = mark
                 yield self._top_level_entry(line, fields)
             elif first == "[":
                 yield from self._top_level_array()
@@ -198,13 +205,12 @@ class EntryReader:
                 yield from self._object()
             else:
                 raise InputError(line, f"expected a JSON object, but found {first!r}; {_SOURCES}")
-        unfinished = self._marks["first"] - self._marks["last"]
-        if unfinished and not self._allow_partial:
+        is_truncated = len(self._marks) == 1 or self._opened > self._marks["last"]
+        if is_truncated and not self._allow_partial:
             raise InputError(
                 line,
-                f"the export is truncated: its {'last' if unfinished > 0 else 'first'} line is "
-                "missing; export the keys again, or use --allow-partial if you removed lines on "
-                "purpose",
+                f"the export is truncated: its {'last' if self._marks['first'] else 'first'} line "
+                "is missing; export the keys again, or use --allow-partial if you edited the file",
             )
 
     def _elements(self) -> Iterator[tuple[int, Fields]]:
@@ -212,8 +218,7 @@ class EntryReader:
             line = self._stream.line
             yield line, _as_fields(line, self._stream.value())
 
-    def _top_level_entry(self, line: int, value: object) -> tuple[int, FileEntry]:
-        fields = _as_fields(line, value)
+    def _top_level_entry(self, line: int, fields: Fields) -> tuple[int, FileEntry]:
         self._detect(line, fields, default="kvorum")
         return self._entry(line, fields, self._format)
 
@@ -259,8 +264,8 @@ class EntryReader:
         """Set the format of the file from one entry, or check that the entry agrees with it."""
         if self._given_format:
             return
-        # Unlike 'kvorum scan', etcdctl omits a lease of 0.
-        may_be_etcd = "mod_revision" in fields and "lease" not in fields
+        # Unlike 'kvorum scan', etcd omits or quotes a lease of 0.
+        may_be_etcd = "mod_revision" in fields and fields.get("lease", "0") == "0"
         if may_be_etcd and _is_base64(fields.get("key")) and _is_base64(fields.get("value", "")):
             raise InputError(
                 line,
@@ -341,7 +346,7 @@ class EntryReader:
                 fields["value"] = ""
         if file_format == "etcd":
             fields["key_encoding"] = "base64"
-        if fields.get("flags") and not self._drop_flags:
+        if _is_set(fields.get("flags")) and not self._drop_flags:
             raise InputError(
                 line, "the key has Consul flags, which kvorum cannot store; use --drop-flags"
             )
@@ -356,6 +361,9 @@ class EntryReader:
             )
         if (mark := fields.get(MARK_FIELD)) in ("first", "last"):
             self._marks[mark] += 1
+        elif self._previous_mark == "first":
+            self._opened += 1
+        self._previous_mark = mark
         key = _bytes_of(line, fields, "key")
         value = _bytes_of(line, fields, "value")
         ttl = fields.get("ttl")
@@ -365,7 +373,14 @@ class EntryReader:
                 f'"ttl" is {_shown(ttl)}; give a positive number of seconds without quotes, or '
                 "omit the field",
             )
-        return line, FileEntry(key, value, ttl, str(fields.get("lease") or ""))
+        # With a TTL, "0" is a label like any other.
+        label = fields.get("lease") if ttl or _is_set(fields.get("lease")) else None
+        return line, FileEntry(key, value, ttl, str(label or ""))
+
+
+def _is_set(number: object) -> bool:
+    """Some tools quote 64-bit numbers, including 0."""
+    return bool(number) and number != "0"
 
 
 def _as_fields(line: int, value: object) -> Fields:

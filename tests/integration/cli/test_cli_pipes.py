@@ -95,6 +95,11 @@ def test_empty_standard_input_is_rejected(kvorum: Shell, command: str) -> None:
     assert (kvorum("get", "key"), kvorum("queue", "size", "mail")) == ("old\n", "0\n")
 
 
+def test_export_of_no_keys_is_imported_from_a_pipe(kvorum: Shell) -> None:
+    script = "kvorum export --prefix none/ | tee copy | kvorum import -; wc -l < copy"
+    assert bash(kvorum, script).split() == ["imported", "0", "keys", "0"]
+
+
 def test_empty_argument_or_file_is_an_empty_value(kvorum: Shell) -> None:
     Path("empty").touch()
     kvorum("put", "a", "")

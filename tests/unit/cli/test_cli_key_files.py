@@ -82,9 +82,31 @@ def test_export_truncated_at_any_byte_is_rejected(count: int) -> None:
     assert read(whole.strip()) == entries
     assert read(b"\r\n".join(reversed(whole.splitlines()))) == entries[::-1]
     for size in range(1, len(whole) - 1):
-        for data in (whole[:size], whole[:size] + whole):
+        with pytest.raises(InputError):
+            read(whole[:size])
+        if whole[:size].strip() != whole.splitlines()[0]:  # otherwise it is a copied line
             with pytest.raises(InputError):
-                read(data)
+                read(whole[:size] + whole)
+
+
+@pytest.mark.parametrize("lines", ["ffml", "fmll", "fmlf", "lfml", "flml", "ffl", "fmlfml"])
+def test_export_with_a_copied_line_is_read(lines: str) -> None:
+    marks = {"f": "first", "m": "", "l": "last"}
+    entries = [FileEntry(b"%d" % number, b"v") for number in range(len(lines))]
+    text = "".join(map(export_line, entries, map(marks.get, lines)))
+    assert read(text.encode()) == entries
+
+
+def test_quoted_zero_is_neither_flags_nor_a_lease() -> None:
+    consul = b'[{"key": "a", "flags": "0", "value": "eA=="}]'
+    etcd = b'{"key": "YQ==", "mod_revision": "2", "value": "eA==", "lease": "0"}'
+    assert read(consul) == read(b'{"kvs": [%s]}' % etcd) == [FileEntry(b"a", b"x")]
+    with pytest.raises(InputError, match="--format etcd"):
+        read(etcd)
+    with pytest.raises(InputError, match="--drop-flags"):
+        read(consul.replace(b'"0"', b'"4"'))
+    labelled = FileEntry(b"a", b"", 5, "0")
+    assert read(export_line(labelled).encode()) == [labelled]
 
 
 BARE, FLAGGED = '{"key": "YQ==", "value": "ZGIx"}', '{"key": "b", "flags": 0, "value": "eA=="}'
