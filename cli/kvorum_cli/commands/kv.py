@@ -111,6 +111,7 @@ def optional_bytes(argument: str | None) -> bytes | None:
 @click.option("--file", metavar="PATH", help="Read the value from a file, '-' for standard input.")
 @click.option("--ttl", type=Seconds(), help="Delete KEY after this time.")
 @click.option("--lease", type=LeaseId(), metavar="ID", help="Delete KEY when this lease ends.")
+@click.option("--allow-empty", is_flag=True, help="Accept an empty standard input or pipe.")
 @holding_option
 def put(
     key: str,
@@ -118,12 +119,13 @@ def put(
     file: str | None,
     ttl: float | None,
     lease: int | None,
+    allow_empty: bool,
     holding: list[Fence] | None,
 ) -> None:
     """If VALUE is '-', it is read from standard input. Input is stored unchanged, including a
-    trailing newline, and must not be empty. A put without --ttl or --lease makes KEY permanent.
+    trailing newline. A put without --ttl or --lease makes KEY permanent.
     """
-    content = read_value("VALUE", value, "--file", file)
+    content = read_value("VALUE", value, "--file", file, allow_empty=allow_empty)
     if content is None:
         raise click.UsageError("the value is missing: give VALUE, '-' or --file")
     if ttl is not None and lease is not None:
@@ -476,27 +478,32 @@ def incr(
 # --- Helpers ---
 
 
-def read_value(argument: str, value: str | None, option: str, file: str | None) -> bytes | None:
+def read_value(
+    argument: str, value: str | None, option: str, file: str | None, allow_empty: bool | None = None
+) -> bytes | None:
     """Return the value given as an argument or a file, or None if neither was given.
 
     `argument` and `option` are the names of `value` and `file` in an error message.
+    `allow_empty` is None if the command lacks that option.
     """
     if value is not None and file is not None:
         raise click.UsageError(f"give either {argument} or {option}, not both")
     path = STANDARD_INPUT if value == STANDARD_INPUT else file
     if path is None:
         return optional_bytes(value)
-    return read_file(path, f"give '' as {argument} for an empty value")
+    if allow_empty is None:
+        return read_file(path, f"give '' as {argument} for an empty value")
+    return read_file(path, None if allow_empty else "use --allow-empty")
 
 
-def read_file(path: str, remedy: str, bytes_max: int = REQUEST_BYTES_CEILING) -> bytes:
+def read_file(path: str, remedy: str | None, bytes_max: int = REQUEST_BYTES_CEILING) -> bytes:
     """Return the contents of `path` (``-`` is standard input).
 
-    Raise Stop above `bytes_max`, or with `remedy` for an empty stream.
+    Raise Stop above `bytes_max`, or with `remedy` for an empty stream, unless `remedy` is None.
     """
     with open_input(path) as file:
         content = file.read(bytes_max + 1)
-        if not content and is_stream(path, file):
+        if remedy and not content and is_stream(path, file):
             raise empty_stream(path, remedy)
     if len(content) > bytes_max:
         name = input_name(path)

@@ -100,6 +100,12 @@ def test_export_of_no_keys_is_imported_from_a_pipe(kvorum: Shell) -> None:
     assert bash(kvorum, script).split() == ["imported", "0", "keys", "0"]
 
 
+def test_put_accepts_empty_standard_input_with_the_named_option(kvorum: Shell) -> None:
+    assert "use --allow-empty" in bash(kvorum, "kvorum put key - < /dev/null", code=2)
+    bash(kvorum, "kvorum put key - --allow-empty < /dev/null")
+    assert kvorum("scan") == "key\t\n"
+
+
 def test_empty_argument_or_file_is_an_empty_value(kvorum: Shell) -> None:
     Path("empty").touch()
     kvorum("put", "a", "")
