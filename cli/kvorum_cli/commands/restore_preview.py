@@ -138,7 +138,7 @@ def _loss(contents: BackupContents, state: ArchivedState | None) -> _Loss:
 
 def _running(wanted: Revisions) -> tuple[Revisions, str]:
     """Return the revisions of the running cluster if it is in `wanted`, or else the reason."""
-    timeout = settings().timeout or STATUS_SECONDS
+    timeout = settings().request_timeout or STATUS_SECONDS
     try:
         status = call(lambda client: client.cluster_status(timeout=timeout))
     except Stop as stop:

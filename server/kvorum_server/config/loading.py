@@ -48,6 +48,7 @@ CLIENT_VARIABLES = frozenset(
         "KVORUM_NAMESPACE",
         "KVORUM_PASSWORD",
         "KVORUM_PASSWORD_FILE",
+        "KVORUM_TIMEOUT",
         "KVORUM_TLS",
         "KVORUM_TOKEN",
         "KVORUM_TRANSPORT",

@@ -349,3 +349,22 @@ def test_get_prints_the_remaining_ttl_only_on_request(kvorum: Shell, store: Clie
     assert "not found" in kvorum("get", "absent", "--ttl", code=1)
     for option in ("--raw", "--at=1", "--stale=0"):
         assert "cannot be combined" in kvorum("get", "session", "--ttl", option, code=2)
+
+
+def test_timeout_variable_limits_requests_unless_the_option_is_given(capsys, monkeypatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        command = ["--endpoints", f"127.0.0.1:{silent.getsockname()[1]}", "get", "a"]
+        monkeypatch.setenv("KVORUM_TIMEOUT", "50ms")
+        assert run(command) == 4
+        assert "0.05 s" in capsys.readouterr().err
+        monkeypatch.setenv("KVORUM_TIMEOUT", "soon")
+        assert run(command) == 2
+        assert "KVORUM_TIMEOUT is invalid" in capsys.readouterr().err
+        assert run([*command, "--timeout", "70ms"]) == 4
+        assert "0.07 s" in capsys.readouterr().err
+
+
+def test_timeout_variable_does_not_limit_the_wait_for_a_job(kvorum: Shell, monkeypatch) -> None:
+    kvorum("queue", "push", "later", "job", "--delay", "2.5s")
+    monkeypatch.setenv("KVORUM_TIMEOUT", "2s")
+    assert kvorum("queue", "pop", "later") == "job\n"

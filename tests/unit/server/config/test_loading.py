@@ -209,6 +209,7 @@ def test_flag_without_value_is_rejected() -> None:
         "KVORUM_ENDPOINTS",
         "KVORUM_FENCING_TOKEN",
         "KVORUM_NAMESPACE",
+        "KVORUM_TIMEOUT",
         "KVORUM_SERVICE_HOST",
         "KVORUM_SERVICE_PORT_GRPC",
         "KVORUM_PORT",
