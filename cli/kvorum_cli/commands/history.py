@@ -51,7 +51,7 @@ def history(
 ) -> None:
     """Prints one tab-separated line per change: revision, time, author, put or delete, key and
     value, escaped as in 'kvorum scan'. If you give KEY without --long and redirect the output, a
-    line has only the revision, put or delete, and the value.
+    line has only the revision, put or delete, the value and the time.
 
     With --prefix, --fold combines each bulk change into one line. A bulk change affects ten or more
     keys, and is a transaction, a range delete, or a quick series of writes by one author.
@@ -125,9 +125,11 @@ async def _write_folded(changes: AsyncIterator[Event | BulkChange], limit: int) 
 
 
 def _line(event: Event, *, is_long: bool) -> str:
-    change = f"{_origin(event)}\t{event.kind}\t{escape(event.key)}" if is_long else event.kind
-    value = f"\t{escape(event.value)}" if event.kind == "put" else ""
-    return f"{event.revision}\t{change}{value}"
+    value = escape(event.value) if event.kind == "put" else ""
+    if not is_long:
+        return f"{event.revision}\t{event.kind}\t{value}\t{_time(event)}"
+    line = f"{event.revision}\t{_origin(event)}\t{event.kind}\t{escape(event.key)}"
+    return f"{line}\t{value}" if event.kind == "put" else line
 
 
 def _bulk_line(bulk: BulkChange) -> str:
@@ -137,14 +139,18 @@ def _bulk_line(bulk: BulkChange) -> str:
     return f"{first.revision}\t{_origin(first)}\t{bulk.kind}\t{keys}"
 
 
+def _time(event: Event) -> str:
+    return event.time.isoformat(timespec="microseconds") if event.time else "unknown"
+
+
 def _origin(event: Event) -> str:
     if event.time is None:
-        return "unknown\t(unknown)"
-    if event.expired:
+        author = "(unknown)"
+    elif event.expired:
         author = "(expired)"
     else:
         author = escape(event.user.encode()) if event.user else "(anonymous)"
-    return f"{event.time.isoformat(timespec='microseconds')}\t{author}"
+    return f"{_time(event)}\t{author}"
 
 
 def _json_version(event: Event) -> dict[str, object]:

@@ -216,8 +216,9 @@ async def test_du_lists_inner_prefixes_first(kv: AsyncClient) -> None:
 
 def test_history_lists_versions_of_deleted_key(kvorum: Shell, store: Client) -> None:
     put, deleted = store.put("past", "a\n").revision, store.delete("past").revision
-    assert kvorum("history", "past") == f"{deleted}\tdelete\n{put}\tput\ta\\n\n"
-    time = store.history("past")[0].time.isoformat(timespec="microseconds")
+    time, put_time = (one.time.isoformat(timespec="microseconds") for one in store.history("past"))
+    lines = [f"{deleted}\tdelete\t\t{time}", f"{put}\tput\ta\\n\t{put_time}"]
+    assert kvorum("history", "past").splitlines() == lines
     long = kvorum("history", "past", "--long")
     assert long.startswith(f"{deleted}\t{time}\t(anonymous)\tdelete\tpast\n")
     origin = {"key": "past", "time": time, "user": None, "expired": False}
