@@ -48,6 +48,7 @@ _OPERATIONS: Final = ("put", "get", "delete", "scan", "incr", "txn")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 _PLAIN_NUMBER = re.compile(r"[+-]?(0|[1-9][0-9]*)(\.[0-9]+)?")
 """Excludes zero-padded numbers, whose bytes sort in numeric order."""
+_ETCDCTL_CONDITION = re.compile(r'\s*[a-z_]+\("')
 _OPEN_QUOTE = re.compile(r'"(?:[^"\\]|\\.)*\\?')
 
 
@@ -103,7 +104,7 @@ class Statement:
 
     def take_integer(self, what: str) -> int:
         word = self.take(what)
-        if not _INTEGER.fullmatch(word.keyword):
+        if not _INTEGER.fullmatch(word.text):
             raise self.error(f"{what} is {word.text!r}, but must be an integer")
         return int(word.text)
 
@@ -198,6 +199,12 @@ def _statements(text: str) -> Iterator[Statement]:
             LINES_MAX + 1, f"the txn is too long; it may have at most {LINES_MAX} lines"
         )
     for number, line in enumerate(text.split("\n"), 1):
+        if _ETCDCTL_CONDITION.match(line):
+            raise TxnSyntaxError(
+                number,
+                "this is etcdctl's syntax; write the line 'when', conditions such as "
+                "'mod_revision KEY = 1' or 'value KEY = text', the line 'then', and the operations",
+            )
         words = list(islice(_words(number, line), WORDS_MAX))
         bare = [word.keyword for word in words]
         if any(word.startswith("'") for word in bare) and any(word.endswith("'") for word in bare):

@@ -203,3 +203,16 @@ def test_syntax_error_reports_line_number(text: str, line: int, message: str) ->
     with pytest.raises(TxnSyntaxError) as raised:
         parse(text)
     assert (raised.value.line, str(raised.value)) == (line, message)
+
+
+@pytest.mark.parametrize("start", ["", "when\n  "])
+def test_condition_in_the_syntax_of_etcdctl_is_rejected_with_ours(start: str) -> None:
+    with pytest.raises(TxnSyntaxError, match=r"etcdctl's syntax.*'mod_revision KEY = 1'"):
+        parse(start + 'mod("a") = "1"\n\nput a 2\n')
+
+
+def test_number_may_be_quoted() -> None:
+    text = "when\n version a = {0}0{0}\nthen\n incr a by {0}-5{0}"
+    txn = parse(text.format('"'))
+    assert txn == parse(text.format(""))
+    assert txn.then == (Increment(b"a", -5),)
