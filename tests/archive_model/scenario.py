@@ -374,7 +374,9 @@ class Scenario:
         before = self._history.current()
         try:
             with catch_warnings(action="ignore"):  # the restore's warnings are checked below
-                await self._site.kv.revert(everything=True, from_backup=self._location, to=to)
+                await self._site.kv.revert(
+                    everything=True, from_backup=self._location, to=to, with_ttl=False
+                )
         except ArchiveError:
             assert groups is None, f"only a revert rejects {seconds_text(time_us)}"
             return

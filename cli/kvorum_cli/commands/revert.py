@@ -64,7 +64,7 @@ DIFF_LINES_MAX = 2000
 @click.option(
     "--with-ttl/--without-ttl",
     default=None,
-    help="Revert or skip keys that had a TTL. [revert, except from a backup]",
+    help="Revert or skip keys that had a TTL. [revert; from a backup, fail]",
 )
 @click.option("--skip-conflicts", is_flag=True, help="Omit the conflicts, and write the rest.")
 @click.option("--diff", is_flag=True, help="Show how the values will change.")

@@ -153,3 +153,31 @@ def test_hint_of_import_states_that_new_keys_with_a_ttl_stay(cluster, tmp_path, 
     options = ["--endpoints", cluster.endpoints, "--timeout", str(WAIT_TIMEOUT_SECONDS)]
     assert run([*options, "import", str(file)]) == 0
     assert ", except for new keys with a TTL: kvorum revert" in capsys.readouterr().err
+
+
+def test_revert_from_a_backup_needs_an_option_only_if_a_key_with_a_ttl_differs(
+    kvorum, store, tmp_path
+):
+    store.put_many({"app/a": "old", "app/b": "old"})
+    store.put("app/session", "old", ttl=3600)
+    backup = str(tmp_path / "backup.kvb")
+    store.backup(backup)
+    command = ("revert", "--namespace", "team", "--prefix", "app/", "--from-backup", backup)
+
+    store.delete("app/a")
+    store.put("app/session", "old", ttl=7200)
+    store.put("app/newer", "", ttl=3600)
+    assert "reverted 1 key" in kvorum(*command, "--yes")
+
+    store.delete_range(prefix="app/")
+    for option in ("--yes", "--dry-run"):
+        error = kvorum(*command, option, code=5)
+        assert "app/session" in error
+        assert "--without-ttl" in error
+    with pytest.raises(InvalidRequest, match="with_ttl=False"):
+        store.revert(prefix="app/", from_backup=backup)
+    assert values(store) == {}
+
+    assert "reverted 1 key" in kvorum(*command, "--yes", "--exclude", "app/[bs]*")
+    assert "skip\tapp/session" in kvorum(*command, "--yes", "--without-ttl")
+    assert values(store) == {b"app/a": b"old", b"app/b": b"old"}

@@ -240,7 +240,7 @@ def test_released_lock_is_not_revived():
 
 def test_explicit_with_ttl_is_rejected_for_a_backup():
     async def program(kv):
-        with pytest.raises(InvalidRequest, match="omit --with-ttl"):
+        with pytest.raises(InvalidRequest, match="use --without-ttl"):
             await kv.revert(prefix="s/", from_backup="unread.kvb", with_ttl=True)
 
     run_client(program)
