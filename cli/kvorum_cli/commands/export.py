@@ -88,7 +88,7 @@ def _export_to_standard_output(
                 discard(sys.stdout)
             raise
     if not writer.count and not output.isatty() and not output.seekable():
-        output.write(EMPTY_EXPORT.encode())
+        output.write(EMPTY_EXPORT)
 
 
 async def _write(items: AsyncIterator[Item], expiries: Expiries, writer: ExportWriter) -> int:

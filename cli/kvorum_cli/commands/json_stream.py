@@ -60,6 +60,8 @@ class JsonStream:
         self._text = self._decoder.decode(head)
         self._position = 0
         self._is_at_end = False
+        self.head = head
+        """The first four bytes of the file."""
         self.line = 1
         """The number of the line at the cursor."""
 

@@ -28,7 +28,7 @@ them is incomplete. A separate trailer would break scripts that expect a key in 
 """
 _MARK_BY_ENDING = {" \t }": "first", "\t \t}": "last"}
 """Exports of release 0.8 and earlier have whitespace before the closing brace instead."""
-EMPTY_EXPORT = " "
+EMPTY_EXPORT = b" "
 """What an export of no keys writes to a pipe, because a failed command leaves the pipe empty."""
 FORMATS = ("kvorum", "consul", "etcd", "env")
 TTL_SECONDS_MAX = 1e15
@@ -153,7 +153,7 @@ class EntryReader:
 
         This also holds for exports that were concatenated or sorted, or have a copied line.
         """
-        self.is_empty = not self._stream.peek() and not self._stream.ended_with(EMPTY_EXPORT)
+        self.is_empty = not self._stream.peek() and self._stream.head != EMPTY_EXPORT
 
     def __iter__(self) -> Iterator[tuple[int, FileEntry]]:
         # No line of a .env file starts like a JSON object or array.

@@ -93,7 +93,7 @@ def test_export_truncated_at_any_byte_is_rejected(count: int) -> None:
 def test_export_with_a_copied_line_is_read(lines: str) -> None:
     marks = {"f": "first", "m": "", "l": "last"}
     entries = [FileEntry(b"%d" % number, b"v") for number in range(len(lines))]
-    text = "".join(map(export_line, entries, map(marks.get, lines)))
+    text = "".join(map(export_line, entries, map(marks.get, lines), strict=True))
     assert read(text.encode()) == entries
 
 
