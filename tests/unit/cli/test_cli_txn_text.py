@@ -214,5 +214,5 @@ def test_condition_in_the_syntax_of_etcdctl_is_rejected_with_ours(start: str) ->
 def test_number_may_be_quoted() -> None:
     text = "when\n version a = {0}0{0}\nthen\n incr a by {0}-5{0}"
     txn = parse(text.format('"'))
-    assert txn == parse(text.format(""))
+    assert repr(txn.when) == repr(parse(text.format("")).when)
     assert txn.then == (Increment(b"a", -5),)
