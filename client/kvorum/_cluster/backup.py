@@ -48,9 +48,9 @@ from kvorum._errors import (
     from_wire,
 )
 from kvorum._io.caller import Caller
-from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import failure_of, responses
 from kvorum._io.logger import LOGGER
+from kvorum._io.tasks import cancel_and_wait, start_task
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import RESERVED, TO_THE_END
 from kvorum._transactions.global_read_lock import global_read_lock
@@ -99,7 +99,7 @@ class _Opened:
 
 async def all_of[T](parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
     """Run `parts` concurrently and return their results. If one fails, cancel the others."""
-    tasks = [asyncio.ensure_future(part) for part in parts]
+    tasks = [start_task(part) for part in parts]
     try:
         return await asyncio.gather(*tasks)
     finally:

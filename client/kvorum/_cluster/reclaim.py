@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from kvorum._cluster.status import endpoint_of
 from kvorum._errors import Unavailable
 from kvorum._io.channel import Dial, failure_of, responses
+from kvorum._io.tasks import start_task
 from kvorum._types.maintenance import ReclaimedSpace
 from kvorum._types.status import ClusterStatus, NodeStatus
 from kvorum_proto.cluster_pb2 import ReclaimProgress, ReclaimRequest
@@ -31,7 +32,7 @@ async def reclaim_space(
             known = revisions.get(replica.group, 0)
             revisions[replica.group] = max(known, replica.compacted_revision)
     request = ReclaimRequest(compacted_revisions=revisions).SerializeToString()
-    tasks = [asyncio.create_task(_reclaim(dial, node, request, timeout)) for node in status.nodes]
+    tasks = [start_task(_reclaim(dial, node, request, timeout)) for node in status.nodes]
     try:
         results = await asyncio.gather(*tasks)
     finally:

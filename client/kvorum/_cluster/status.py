@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from kvorum._errors import PermissionDenied, Unauthenticated, Unavailable
-from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import Dial, PinnedEndpoint, failure_of, request
+from kvorum._io.tasks import cancel_and_wait, start_task
 from kvorum._types.maintenance import StateComparison
 from kvorum._types.membership import Partition
 from kvorum._types.status import (
@@ -239,7 +239,7 @@ async def cluster_status(
         while until is None or not until(status):
             for endpoint in (*endpoints, *_missing_members(status)):
                 if endpoint not in calls:
-                    calls[endpoint] = asyncio.create_task(query(endpoint))
+                    calls[endpoint] = start_task(query(endpoint))
             pending = [call for call in calls.values() if not call.done()]
             if not pending:
                 break

@@ -29,6 +29,7 @@ from kvorum._io.connections import Connections
 from kvorum._io.countdown import Countdown
 from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS
+from kvorum._io.tasks import ignore_error
 from kvorum._io.tracing import SpanTarget
 from kvorum._operations import as_timeout
 from kvorum._options import Balancing
@@ -458,12 +459,6 @@ def mark_partial(error: BaseException) -> None:
 def partly_applied(problem: str, error: BaseException) -> UnknownOutcome:
     """Return the error for a request of which some commands succeeded, and others got `error`."""
     return UnknownOutcome(f"{problem}; the rest failed: {error}")
-
-
-def ignore_error(future: asyncio.Future[Any]) -> None:
-    """Retrieve the error of an unawaited future, so that asyncio does not log it."""
-    if not future.cancelled():
-        future.exception()
 
 
 def _merged(additions: Query, shared: Query) -> Query:

@@ -22,8 +22,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from google.protobuf.message import DecodeError, Message
 
 from kvorum._errors import InvalidRequest
-from kvorum._io.cancellation import cancel_and_wait
 from kvorum._io.channel import UNAUTHENTICATED, Dialled
+from kvorum._io.tasks import cancel_and_wait, ignore_error, start_task
 from kvorum._operations import as_text
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.credentials.password_file import read_password_file
@@ -157,7 +157,7 @@ class Login:
 
         def start() -> None:
             if (login := reference()) is not None:
-                login._renewal = asyncio.ensure_future(login._renew())
+                login._renewal = start_task(login._renew())
 
         self._renewal = asyncio.get_running_loop().call_later(delay, start)
 
@@ -190,8 +190,8 @@ class Login:
         may_share = bool(logins if self._expects_token else own) and wait_seconds > 0
         may_start = len(own) < logins_max
         if may_start and not may_share:
-            own.append(asyncio.ensure_future(self._log_in(address, dial)))
-            own[-1].add_done_callback(_retrieve)  # the waiter may have been cancelled
+            own.append(start_task(self._log_in(address, dial)))
+            own[-1].add_done_callback(ignore_error)  # the waiter may have been cancelled
             logins[own[-1]] = address
         ended, _ = await asyncio.wait(
             set(logins),
@@ -291,12 +291,6 @@ class Login:
 
 def _is_about_password(error: BaseException) -> bool:
     return isinstance(error, StreamBroken) and is_wrong_password(error.status, str(error))
-
-
-def _retrieve(task: asyncio.Task[str | None]) -> None:
-    """Mark the task's exception as retrieved, so that asyncio does not log it."""
-    if not task.cancelled():
-        task.exception()
 
 
 async def _call[M: Message](

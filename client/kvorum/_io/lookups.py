@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from kvorum._core.directory import Directory
 from kvorum._io.channel import LookUp
+from kvorum._io.tasks import start_task
 from kvorum_proto.net.endpoints import Answer, DnsName
 
 
@@ -28,7 +29,7 @@ class Lookups:
         if self._is_stopped:
             return
         for name in self._directory.names.due(self._loop.time()):
-            task = self._loop.create_task(self._resolve(name), name=f"kvorum lookup of {name}")
+            task = start_task(self._resolve(name), name=f"kvorum lookup of {name}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 

@@ -19,10 +19,11 @@ from typing import Any
 
 from kvorum._errors import ClientClosed
 from kvorum._interrupts import is_interrupt
-from kvorum._io.caller import Caller, ignore_error
+from kvorum._io.caller import Caller
 from kvorum._io.green import Inbox, create_hub, current_greenlet, thread_id, thread_or_greenlet
 from kvorum._io.loop_runner import LoopRunner
 from kvorum._io.process import INHERITED, UWSGI_WARNING, current_process, is_unsafe_uwsgi_master
+from kvorum._io.tasks import ignore_error, start_task
 
 WAIT_SECONDS = 0.5
 """How often a waiting thread wakes up to run signal handlers. On Windows, a signal never interrupts
@@ -79,7 +80,7 @@ class LoopCall[T]:
         async def run() -> Any:
             return await work()
 
-        task = asyncio.get_running_loop().create_task(run(), context=self._context)
+        task = start_task(run(), context=self._context)
         self.loop.calls.add(task)
         task.add_done_callback(ended)
         return task

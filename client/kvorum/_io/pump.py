@@ -32,6 +32,7 @@ from kvorum._io.countdown import StepCounter
 from kvorum._io.login import Login
 from kvorum._io.lookups import Lookups
 from kvorum._io.loop_runner import background_loop
+from kvorum._io.tasks import start_task
 from kvorum_proto.kv_pb2 import (
     ClientFrame,
     ClientHello,
@@ -269,7 +270,7 @@ class Pump[Frame: (ServerFrame, WatchedFrame)]:
     def _open_links(self) -> None:
         for link in self._core.links_to_open():
             name = f"kvorum {self._method} {link.address}"
-            task = self.loop.create_task(self._serve(link), name=name)
+            task = start_task(self._serve(link), name=name)
             self._tasks[task] = link
             task.add_done_callback(self._tasks.pop)
             _stream_tasks.add(task)
@@ -370,7 +371,7 @@ class Pump[Frame: (ServerFrame, WatchedFrame)]:
                 return
             connection = stream.connection if isinstance(stream, Stream) else None
             outbox = self._outboxes[link] = FrameQueue(link, connection)
-            writer = self.loop.create_task(self._write(stream, outbox))
+            writer = start_task(self._write(stream, outbox))
             self.flush_soon()
             if connection is not None:
                 connection.deliver_to(partial(self._receive, link))

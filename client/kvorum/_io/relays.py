@@ -20,6 +20,7 @@ from google.protobuf.message import DecodeError
 from kvorum._core.dispatch import Dispatcher
 from kvorum._io.channel import UNAUTHENTICATED, Dial, Dialled, open_relay, request
 from kvorum._io.pump import WIRE_VERSION
+from kvorum._io.tasks import start_task
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
 from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.runtime.backoff import backoff
@@ -82,10 +83,10 @@ class Relays:
         self._dialled_at.setdefault(address, _now())
         if method not in RELAYED_METHODS or not self._may_need_relay(address, method):
             return await self._open_direct(dial, address, method)
-        direct = asyncio.ensure_future(self._open_direct(dial, address, method))
+        direct = start_task(self._open_direct(dial, address, method))
         failed_at, delay = self._retries.get(address, (0.0, 0.0))
         wait = max(0.0, failed_at + delay - _now()) if method in STREAM_METHODS else 0.0
-        relayed = asyncio.ensure_future(self._open_relayed(dial, address, method, direct, wait))
+        relayed = start_task(self._open_relayed(dial, address, method, direct, wait))
         try:
             await asyncio.wait((direct, relayed), return_when=asyncio.FIRST_COMPLETED)
             chosen = _stream_of(direct) or await relayed or await direct
@@ -209,7 +210,7 @@ class Relays:
         attempts: dict[asyncio.Task[Dialled], float] = {}
         try:
             while not (done := [attempt for attempt in attempts if attempt.done()]):
-                attempts[asyncio.create_task(self._try_endpoints(dial, address, method))] = _now()
+                attempts[start_task(self._try_endpoints(dial, address, method))] = _now()
                 seconds = self._hedge_seconds if len(attempts) < ATTEMPTS else None
                 await asyncio.wait(attempts, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             stream = done[0].result()
@@ -274,7 +275,7 @@ class _Temporary:
         self.read = stream.read
         self.write = stream.write
         self._close = stream.close
-        self._monitor = asyncio.ensure_future(monitor)
+        self._monitor = start_task(monitor)
 
     async def close(self) -> None:
         self._monitor.cancel()

@@ -4,6 +4,7 @@ import asyncio
 from contextvars import Context
 
 from kvorum._errors import DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
+from kvorum._io.tasks import start_task
 from kvorum._kv.key_value import KeyValue
 
 OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome)
@@ -42,7 +43,7 @@ class CircuitBreaker:
             if key not in self._probes:
                 # The probe outlives the caller, so it must not keep the caller's context variables
                 # alive.
-                self._probes[key] = asyncio.create_task(self._probe(key), context=Context())
+                self._probes[key] = start_task(self._probe(key), context=Context())
 
     def _probe_keys(self) -> list[bytes]:
         """Return a key in each partition, or a single key if the partitions are not known yet."""

@@ -31,9 +31,9 @@ from kvorum._errors import (
     Unavailable,
     WrongLoop,
 )
-from kvorum._io.caller import Caller, ignore_error
-from kvorum._io.cancellation import cancel_and_wait
+from kvorum._io.caller import Caller
 from kvorum._io.pump import Pump
+from kvorum._io.tasks import cancel_and_wait, ignore_error, start_task
 from kvorum._operations import as_int64, as_seconds
 from kvorum._types import Duration, Event, Item, ScanResult
 from kvorum_proto.command_pb2 import Query
@@ -171,13 +171,13 @@ class Watch:
     async def _find_revisions_once(self) -> dict[int, int]:
         """Find the start in a task, which outlasts a cancelled caller and serves the next one."""
         if self._start_task is None or self._start_task.cancelled():
-            self._start_task = asyncio.ensure_future(self._find_start_revisions())
+            self._start_task = start_task(self._find_start_revisions())
             self._start_task.add_done_callback(ignore_error)
-        start_task = self._start_task
-        if not start_task.done():  # `wait` always suspends, which a timeout of 0 would cancel
-            await asyncio.wait((start_task,))
+        task = self._start_task
+        if not task.done():  # `wait` always suspends, which a timeout of 0 would cancel
+            await asyncio.wait((task,))
         self._start_task = None
-        return start_task.result()
+        return task.result()
 
     async def _revisions(self, timeout: Duration | None) -> dict[int, int]:
         """Return the revision of each watched group, including all acknowledged writes."""
@@ -324,7 +324,7 @@ class Watch:
         pause = SILENCE_SECONDS * (0.5 + self._caller.environment.randomness.random())
         done, _ = await asyncio.wait((wanted,), timeout=pause)
         if not done:
-            checking = asyncio.ensure_future(self._check())
+            checking = start_task(self._check())
             try:
                 await asyncio.wait((wanted, checking), return_when=asyncio.FIRST_COMPLETED)
             finally:

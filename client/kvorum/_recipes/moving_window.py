@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from operator import index
 
 from kvorum._errors import Conflict, DeadlineExceeded
+from kvorum._io.tasks import start_task
 from kvorum._io.tracing import traced
 from kvorum._kv.circuit_breaker import OUTAGES
 from kvorum._kv.key_value import KeyValue
@@ -60,7 +61,7 @@ class MovingWindows:
         request = _Request(index(cost), limit, asyncio.get_running_loop().create_future())
         if (key, seconds) not in self._active:
             # The task outlives this caller, and must not keep the caller's context alive.
-            task = asyncio.create_task(self._serve(key, seconds), context=Context())
+            task = start_task(self._serve(key, seconds), context=Context())
             self._active[key, seconds] = _Window(task)
         self._active[key, seconds].waiting.append(request)
         return await request.is_accepted

@@ -22,6 +22,7 @@ from kvorum._blocking import (
     iterating,
 )
 from kvorum._errors import ClientClosed, InvalidRequest, KvorumError
+from kvorum._io.tasks import start_task
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import as_payload, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
@@ -76,7 +77,7 @@ class Presence:
     async def __aenter__(self) -> Self:
         with self._reentry:
             self._contender = await self._enter()
-        self._rejoin_task = asyncio.create_task(self._rejoin())
+        self._rejoin_task = start_task(self._rejoin())
         return self
 
     async def __aexit__(

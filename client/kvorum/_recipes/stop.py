@@ -4,6 +4,8 @@ import asyncio
 import threading
 from collections.abc import Awaitable
 
+from kvorum._io.tasks import start_task
+
 STOP_POLL_SECONDS = 0.1
 """`stop` is polled, because a `threading.Event` cannot be awaited."""
 
@@ -31,7 +33,7 @@ async def unless_stopped[T](stop: Stop, call: Awaitable[T]) -> T | None:
 
     try:
         async with asyncio.timeout(None) as limit:
-            polling = asyncio.create_task(poll())
+            polling = start_task(poll())
             try:
                 result = await call
             finally:

@@ -28,6 +28,7 @@ from kvorum._errors import (
     Unavailable,
 )
 from kvorum._io.caller import Caller
+from kvorum._io.tasks import start_task
 from kvorum._kv.key_dict import KeyMapping
 from kvorum._kv.reading import as_staleness_ms
 from kvorum._kv.reentry_check import ReentryCheck
@@ -83,7 +84,7 @@ class View(KeyMapping[Item]):
     async def __aenter__(self) -> Self:
         with self._reentry:
             await self._load(self._staleness_ms_max)
-        self._follower = asyncio.create_task(self._follow(), name="kvorum view")
+        self._follower = start_task(self._follow(), name="kvorum view")
         return self
 
     async def __aexit__(

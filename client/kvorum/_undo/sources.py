@@ -14,6 +14,7 @@ from typing import BinaryIO, NamedTuple
 
 from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._io.caller import Caller
+from kvorum._io.tasks import start_task
 from kvorum._kv.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import RevertSelection
@@ -129,7 +130,7 @@ async def _read_archive(
         backup.source_warnings = warnings
         return backup
 
-    reading = asyncio.create_task(in_daemon_thread(read))
+    reading = start_task(in_daemon_thread(read))
     reading.add_done_callback(lambda _: updates.put_nowait(None))
     try:
         # This task calls `progress`, because the callbacks of the blocking client must be awaited.

@@ -359,6 +359,15 @@ async def test_async_and_blocking_storages_share_an_exact_limit(uri, storage, st
         assert await awaited.reset() == 1
 
 
+@ALL
+async def test_async_storage_works_with_eager_tasks(uri, storage, strategy):
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+    awaited, limit = storage_from_string(f"async+{uri}", timeout=30), parse("3 per 100 years")
+    limiter = ASYNC_STRATEGIES[strategy](awaited)
+    async with awaited.client, asyncio.timeout(30):
+        assert sum(await asyncio.gather(*(limiter.hit(limit) for _ in range(5)))) == 3
+
+
 async def test_async_storage_fails_immediately_during_outage_until_closed(unreachable):
     storage = AsyncKvorumStorage(f"async+{unreachable}/XX@db", wrap_exceptions=True, timeout=0.1)
     async with storage.client:

@@ -288,6 +288,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._tasks.append(task)
         return task
 
+    def get_task_factory(self) -> None:
+        return None
+
     def pending_tasks(self) -> list[asyncio.Task[Any]]:
         """Return the unfinished tasks, oldest first."""
         return [task for task in self._tasks if not task.done()]

@@ -200,6 +200,16 @@ def nothing_sleeps(source: Source) -> Iterator[str]:
             yield source.at(node, "sleeps: wait for the event itself, with a deadline")
 
 
+def library_uses_its_task_helpers(source: Source) -> Iterator[str]:
+    # The last two run the application's function, so its task factory applies.
+    exempt = ("_io.tasks", "locks.leader_job", "queues.worker")
+    if source.path.parts[0] != "client" or source.module.endswith(exempt):
+        return
+    for node in source.nodes:
+        if dotted(node).endswith((".create_task", ".ensure_future", "asyncio.shield")):
+            yield source.at(node, "use start_task or shielded of kvorum._io.tasks")
+
+
 def nothing_is_a_stub(source: Source) -> Iterator[str]:
     contracts = [
         node
@@ -299,6 +309,7 @@ FILE_RULES: tuple[Rule, ...] = (
     module_has_docstring,
     exceptions_are_named,
     nothing_sleeps,
+    library_uses_its_task_helpers,
     nothing_is_a_stub,
     nothing_is_mocked,
     no_test_is_skipped,
@@ -341,6 +352,7 @@ VIOLATIONS: tuple[tuple[Rule, str, str], ...] = (
     (module_has_docstring, "tests/x.py", "x = 1"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept Exception: g()"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept: g()"),
+    (library_uses_its_task_helpers, "client/kvorum/x.py", "asyncio.create_task(f())"),
     (nothing_sleeps, "tests/x.py", "time.sleep(1)"),
     (nothing_is_a_stub, "client/kvorum/x.py", "def f():\n    pass"),
     (nothing_is_a_stub, "client/kvorum/x.py", "def f():\n    raise NotImplementedError('later')"),

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from kvorum._core.results import TXN, Decoder
 from kvorum._errors import ClusterFrozen, DeadlineExceeded, Locked, Stopped, Unavailable
-from kvorum._io.caller import ignore_error
 from kvorum._io.logger import LOGGER
+from kvorum._io.tasks import ignore_error, shielded, start_task
 from kvorum._kv.jobs import Completion
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import PAUSE_SECONDS, Contender, send_grant
@@ -249,7 +249,7 @@ class NextClaim:
 
     def start(self) -> None:
         if self._claims.expects_job and not self._stop.is_set():
-            self._task = asyncio.create_task(self._claims.claim(), name="kvorum claim")
+            self._task = start_task(self._claims.claim(), name="kvorum claim")
             self._task.add_done_callback(ignore_error)
 
     async def take(self) -> Taken | None:
@@ -258,7 +258,7 @@ class NextClaim:
         if task is None:
             return None
         try:
-            await asyncio.shield(task)
+            await shielded(task)
         except BaseException:
             self.discard()
             raise

@@ -22,6 +22,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.channel import Dial, Dialled, Stream
 from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
+from kvorum._io.tasks import shielded
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
 from kvorum._kv.timeline import Timeline, item_at, key_or_prefix
 from kvorum._kv.txn_reads import complete_reads, has_truncated_counts
@@ -102,6 +103,7 @@ __all__ = [
     "prefix_end",
     "range_of",
     "recipe_prefix",
+    "shielded",
     "stream_backup",
     "undo_since",
 ]

@@ -19,7 +19,7 @@ from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from kvorum_server.api.backend.backend import NodeParts
 from kvorum_server.api.backend.open_streams import CREDENTIALS_CHECK_SECONDS
-from kvorum_server.api.backend.sdk import prefix_end
+from kvorum_server.api.backend.sdk import prefix_end, shielded
 from kvorum_server.api.backend.statuses import PERMISSION_DENIED, Failure
 from kvorum_server.api.backend.subscription import EventBatch, EventEncoder
 from kvorum_server.api.etcd.context import (
@@ -122,7 +122,7 @@ class WaitQueues:
         # A cancelled write may still be applied, so its result is needed to undo it.
         joining = asyncio.create_task(self._join(context, name, lease, value))
         try:
-            candidate = await asyncio.shield(joining)
+            candidate = await shielded(joining)
             check = partial(self._check_access, context, candidate.key)
             while candidate.predecessor:
                 await self.next_events(
@@ -142,14 +142,14 @@ class WaitQueues:
                     # Another call with the same lease has written the key last, and would delete it
                     # when cancelled. Writing the key again prevents that (see `_leave`).
                     joining = asyncio.create_task(self._join(context, name, found.lease, value))
-                    candidate = await asyncio.shield(joining)
+                    candidate = await shielded(joining)
         except KvorumError, asyncio.CancelledError:
             # Leaving is shielded, because revoking a permission can first fail the wait and then
             # cancel the call.
             leaving = asyncio.create_task(self._undo_join(context, joining))
             self._leaving.add(leaving)
             leaving.add_done_callback(self._leaving.discard)
-            await asyncio.shield(leaving)
+            await shielded(leaving)
             raise
         return candidate
 

@@ -290,7 +290,8 @@ class Logins:
             self._waiting[attempt] += 1
             task.add_done_callback(partial(self._decided, source, attempt))
         # A wrong password counts even if the caller disconnects before the response.
-        return await asyncio.shield(task)
+        await asyncio.wait([task])
+        return task.result()
 
     def _check_delay(self, host: str) -> None:
         if pause := self._attempts.wait_seconds(host, time.monotonic()):

@@ -9,7 +9,7 @@ from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.api.backend import statuses
 from kvorum_server.api.etcd.election import MISSING_LEADER_KEY, NO_ELECTED_LEADER, NOT_LEADER
 from kvorum_server.api.etcd.lock import SESSION_EXPIRED
-from kvorum_server.api.etcd.wait_queues import DEFAULT_TTL_SECONDS, candidates_of
+from kvorum_server.api.etcd.wait_queues import DEFAULT_TTL_SECONDS, WaitQueues, candidates_of
 from tests.kit.cluster import eventually
 from tests.kit.local_etcd_api import failure, serving
 
@@ -78,6 +78,28 @@ async def test_cancelled_waiter_leaves_and_its_successor_keeps_waiting(tmp_path)
         served.node.backends.begin_shutdown()
         await expect_failure(third, statuses.STOPPED)
         await expect_queue(served, b"q/1")
+
+
+async def test_call_cancelled_before_its_join_fails_logs_nothing(tmp_path, monkeypatch, caplog):
+    join, started, ended = WaitQueues._join, asyncio.Event(), asyncio.Event()
+
+    async def late_join(self, *arguments):
+        started.set()
+        while not self._leaving:  # until the call is cancelled
+            await asyncio.sleep(0.001)
+        try:
+            return await join(self, *arguments)
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(WaitQueues, "_join", late_join)
+    async with with_leases(tmp_path) as served:
+        call = lock(served, 404)
+        await started.wait()
+        call.cancel()
+        await ended.wait()
+        await expect_queue(served)
+    assert not [record for record in caplog.records if record.name == "asyncio"]
 
 
 async def test_cancelled_call_does_not_delete_the_key_of_its_retry(tmp_path):
