@@ -29,7 +29,7 @@ them is incomplete. A separate trailer would break scripts that expect a key in 
 _MARK_BY_ENDING = {" \t }": "first", "\t \t}": "last"}
 """Exports of release 0.8 and earlier have whitespace before the closing brace instead."""
 EMPTY_EXPORT = b" "
-"""What an export of no keys writes to a pipe, because a failed command leaves the pipe empty."""
+"""The export of no keys to a pipe. It has a byte, because a failed command writes none."""
 FORMATS = ("kvorum", "consul", "etcd", "env")
 TTL_SECONDS_MAX = 1e15
 """A larger TTL does not fit in a request. The cluster enforces a lower limit."""
