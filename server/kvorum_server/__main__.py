@@ -69,6 +69,8 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     """Run a node until it stops, and return the exit code. `warnings` are logged at startup."""
     # gRPC's log lines only duplicate what the node logs itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    # A script may start the node under `kvorum lock`, which must not fence the node's own clients.
+    os.environ.pop("KVORUM_FENCES", None)
     # These modules need the `server` extra, which `main` has checked by now.
     with _lean_imports():
         from kvorum_server.node import limits

@@ -7,7 +7,7 @@ Before each write, the caller's `disturb` gets the lease of the hold, and may pa
 from collections import Counter
 from contextlib import suppress
 
-from kvorum import LockLost
+from kvorum import LockLost, unfenced
 
 LISTS = ("list/a", "list/b", "list/c")
 STYLES = ("put", "2pc", "3pc")
@@ -21,7 +21,8 @@ async def undisturbed(lease):
 async def update(kv, key, name, style, disturb=undisturbed, *, is_fenced=True, ttl=30):
     """Append `name` to the list in `key`. Return whenever the write was acknowledged."""
     lock = kv.lock("lists", ttl=ttl)
-    await lock.acquire()
+    with unfenced():  # so that only `holding` fences the write
+        await lock.acquire()
     try:
         # Unlike the lock, its fence leaves every rejection to the cluster.
         holding = lock.fence if is_fenced else None

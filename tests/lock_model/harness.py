@@ -19,7 +19,7 @@ from kvorum import LeaseNotFound
 from kvorum._io.environment import Environment
 from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
 from kvorum_proto.runtime.clock import boot_time
-from tests.lock_model.idioms import FENCING_IDIOMS, STATEMENT_IDIOMS
+from tests.lock_model.idioms import ACQUIRE_IDIOMS, FENCING_IDIOMS, STATEMENT_IDIOMS
 from tests.lock_model.model import PERMITS, Model
 from tests.lock_model.remedies import is_documented
 from tests.lock_model.runtimes import Tasks, Threads, resolved
@@ -65,6 +65,8 @@ class Harness:
         self.operator.put(self.key, "0")
         self.add_job()
         self.foreign.count()  # starts its thread and connects
+        with self.operator.watch(self.key):  # opens the connection that a barrier's wait uses
+            pass
         threads = set(sys._current_frames())
         descriptors = count_descriptors()
         clients = [SkippingClient(self.cluster.endpoints, timeout=PATIENCE) for _ in range(2)]
@@ -153,7 +155,8 @@ class Harness:
 
     def is_fenced(self, caller):
         """Return whether the lock fences the writes without `holding` in the body of `caller`."""
-        return caller.idiom in FENCING_IDIOMS and self.is_exclusive(caller.mode)
+        is_fencing = caller.idiom in (*FENCING_IDIOMS, *ACQUIRE_IDIOMS) and not caller.is_disowned
+        return is_fencing and self.is_exclusive(caller.mode)
 
     def add_job(self):
         """Keep exactly one job in the queue, so that its consumers take turns as at a lock."""

@@ -233,12 +233,6 @@ STATEMENT_IDIOMS = ("block", "target", "manager", "block_dependency", "decorator
 """The idioms whose hold only an exit ends. The others count as an `acquire()`."""
 FENCING_IDIOMS = ("block", "target", "manager", "stack", "decorator")
 """The idioms that enter the lock in the context of their body."""
-IDIOMS = (
-    *BLOCK_IDIOMS,
-    "explicit",
-    "after_reading",
-    "by_token",
-    "all_of",
-    "release_if_owned",
-    "explicit_dependency",
-)
+ACQUIRE_IDIOMS = ("explicit", "after_reading", "by_token", "all_of", "release_if_owned")
+"""The idioms that call `acquire()` in the context of their body."""
+IDIOMS = (*BLOCK_IDIOMS, *ACQUIRE_IDIOMS, "explicit_dependency")

@@ -15,6 +15,7 @@ from kvorum._recipes.locks.lock import Lock
 from kvorum._recipes.locks.owner import Owner
 from kvorum._recipes.methods import RecipeMethods
 from kvorum._transactions.methods import TransactionMethods
+from kvorum._transactions.transactions import Transaction
 from tests.lock_model.program import Program
 from tests.lock_model.scripts.execution import Script
 
@@ -52,7 +53,7 @@ MUTANTS = (
         "is_rewritten and event.key == ahead",
         "True",
         Program,
-        0,
+        3,
         "enters out of turn|a held lock was freed",
     ),
     Mutant(
@@ -61,8 +62,8 @@ MUTANTS = (
         "is_same_task and self.thread is caller.thread and ",
         "",
         Script,
-        2,
-        "a held lock was freed",
+        32,
+        "a caller enters a lock that another holds",
     ),
     Mutant(
         "let_child_own",
@@ -88,7 +89,7 @@ MUTANTS = (
         "fencing_of(holding,",
         "fencing_of(None,",
         Script,
-        1,
+        8,
         "a caller gets the token of another",
     ),
     Mutant(
@@ -97,7 +98,7 @@ MUTANTS = (
         "hold = hold or ",
         "hold = next(reversed(self._state.holds), None) or ",
         Script,
-        2,
+        14,
         "a release fails with InvalidRequest",
     ),
     Mutant(
@@ -106,7 +107,7 @@ MUTANTS = (
         "(reason := contender.loss())",
         "(reason := None)",
         Program,
-        1,
+        0,
         "a block does not report its loss",
     ),
     Mutant(
@@ -153,6 +154,51 @@ MUTANTS = (
         Script,
         2,
         "an unmarked write of a lost block succeeds",
+    ),
+    Mutant(
+        "free_tasks_of_failed_block",
+        enclosing.Block._spares_caller,
+        " and self not in _left_by.get()",
+        "",
+        Program,
+        121,
+        "an unmarked write of a lost block succeeds",
+    ),
+    Mutant(
+        "reject_timers_of_failed_block",
+        enclosing._mark_tasks,
+        "block._is_marked = True",
+        "pass",
+        Program,
+        121,
+        "an unmarked write fails with LockLost",
+    ),
+    Mutant(
+        "fence_after_release_of_acquire",
+        enclosing.Acquired.end,
+        "self.drop()",
+        "pass",
+        Script,
+        8,
+        "fails with LockLost",
+    ),
+    Mutant(
+        "unfence_acquire_of_exempt_task",
+        enclosing.is_in_unfenced,
+        " and scope.is_at_home()",
+        "",
+        Program,
+        2,
+        "an unmarked write of a lost block succeeds",
+    ),
+    Mutant(
+        "commit_after_inner_lock",
+        Transaction._record_inner_holds,
+        "block not in self._outer_holds",
+        "False",
+        Program,
+        0,
+        "a transaction commits after its lock has ended",
     ),
     Mutant(
         "reject_overtaken_write",
@@ -205,7 +251,7 @@ MUTANTS = (
         "fence._cluster != caller.dispatcher.cluster_id",
         "False",
         Program,
-        2,
+        1,
         "a lock fences the writes to another cluster",
     ),
     Mutant(
@@ -223,7 +269,7 @@ MUTANTS = (
         "entering is not None",
         "False",
         Program,
-        38,
+        26,
         "unrelated code re-enters",
     ),
     Mutant(
@@ -232,7 +278,7 @@ MUTANTS = (
         "if is_taken",
         "if False",
         Script,
-        4,
+        11,
         "'lost' is wrongly False",
     ),
     Mutant(
@@ -241,7 +287,7 @@ MUTANTS = (
         "not is_for_thread()",
         "False",
         Program,
-        1,
+        5,
         "a deposed leader is not cancelled",
     ),
 )

@@ -105,6 +105,10 @@ class Threads:
     def run_transaction(self, kv, fill, holding):
         kv.run_transaction(fill, holding=holding)
 
+    async def in_transaction(self, kv, step):
+        with kv.transaction() as transaction:
+            await step(transaction)
+
     async def paused_transaction(self, kv, key, pause):
         with kv.transaction() as transaction:
             transaction.put(key, "")
@@ -182,6 +186,10 @@ class Tasks:
             fill(transaction)
 
         await kv.run_transaction(function, holding=holding)
+
+    async def in_transaction(self, kv, step):
+        async with kv.transaction() as transaction:
+            await step(transaction)
 
     async def paused_transaction(self, kv, key, pause):
         async with kv.transaction() as transaction:

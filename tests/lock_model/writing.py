@@ -1,9 +1,10 @@
 """Every kind of write that a lock fences, for both clients."""
 
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 
-from kvorum import AsyncClient, LeaseLost, Put
+from kvorum import AsyncClient, DeadlineExceeded, LeaseLost, Put
 from tests.lock_model.runtimes import resolved
 from tests.lock_model.violation import require
 
@@ -60,6 +61,7 @@ METHODS = {
     "delete_range": lambda kv, key, **options: kv.delete_range(key, key + "\0", **options),
     "revert": revert,
     "queue.put": lambda kv, key, **options: kv.queue(key).put("job", **options),
+    "barrier.open": lambda kv, key, **options: kv.barrier(key).open(**options),
 }
 
 
@@ -83,6 +85,8 @@ class Write:
         """Return the value of `count` before the write."""
         if self.method == "queue.put":
             return self.count(operator)
+        if self.method == "barrier.open":
+            operator.barrier(self.key).close()
         if self.method == "revert":
             operator.put(self.key, "1")
         operator.put(self.key, "0")
@@ -91,6 +95,11 @@ class Write:
     def count(self, operator):
         if self.method == "queue.put":
             return operator.queue(self.key).size()
+        if self.method == "barrier.open":
+            with suppress(DeadlineExceeded):
+                operator.barrier(self.key).wait(timeout=0)
+                return 1
+            return 0
         item = operator.get(self.key)
         return 1 if item is None else int(item.value)
 

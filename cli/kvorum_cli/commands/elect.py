@@ -105,7 +105,7 @@ async def _lead(
         name=title,
         ttl=ttl,
         wait_children=wait_children,
-        variables=lambda held: environment(held, where),
+        variables=lambda held, fence: environment(held, fence, where),
     )
 
 

@@ -17,10 +17,10 @@ import click
 from kvorum import AsyncClient, Job, Lock, Locked
 from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import fence_variables
+from kvorum_cli.fences import CommandFence
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import run_while_held
-from kvorum_cli.internals.features import has_expired
+from kvorum_cli.internals.features import has_expired, is_held_by_parent
 from kvorum_cli.settings import Command, Seconds, settings
 from kvorum_cli.views.output import escape, name_of, write_note
 
@@ -78,10 +78,10 @@ def lock(
     Detached daemons and processes of other users are not terminated.
 
     A lock cannot stop a write that is in flight, or a paused machine that resumes. Therefore the
-    writes of 'kvorum' in COMMAND are fenced: they exit with 7 once the lock is lost or released,
-    unless they have --no-holding. For other resources, COMMAND receives KVORUM_FENCING_TOKEN, which
-    increases with every holder. The resource should reject a token smaller than the largest it has
-    seen.
+    writes of 'kvorum' and of Python programs in COMMAND are fenced: once the lock is lost, they
+    exit with 7 or raise LockLost. A daemon that outlives a successful COMMAND writes freely. For
+    other resources, COMMAND receives KVORUM_FENCING_TOKEN, which increases with every holder. The
+    resource should reject a token smaller than the largest it has seen.
     """
     if not command:
         raise click.UsageError("the command is missing: kvorum lock NAME -- COMMAND")
@@ -96,7 +96,7 @@ def lock(
             name=title,
             ttl=ttl,
             wait_children=wait_children,
-            variables=lambda held: environment(held, where),
+            variables=lambda held, fence: environment(held, fence, where),
         )
 
     return call(run, name)
@@ -114,6 +114,12 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
         await asyncio.sleep(QUIET_SECONDS)
         write_note(f"waiting for {title}, held by {await _holder(wanted)}")
 
+    if wait and await is_held_by_parent(wanted):
+        raise Stop(
+            Exit.REFUSED,
+            f"this command runs under {title} already, so it would wait for itself; run it "
+            "directly, or after the enclosing command",
+        )
     reporter = asyncio.create_task(report_holder()) if sys.stderr.isatty() else None
     try:
         is_ours = await wanted.acquire() if wait else await wanted.try_acquire()
@@ -140,8 +146,8 @@ async def _holder(lock: Lock) -> str:
     return escape(holder.value) if holder is not None and holder.value else "another client"
 
 
-def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    return {TOKEN_VARIABLE: str(held.token), **fence_variables(held), **where.variables}
+def environment(held: Lock | Job, fence: CommandFence, where: ClusterEndpoints) -> dict[str, str]:
+    return {TOKEN_VARIABLE: str(held.token), **fence.start(held), **where.variables}
 
 
 def whoami(process: int | None = None) -> str:

@@ -21,7 +21,7 @@ from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import holding_option
+from kvorum_cli.fences import CommandFence, holding_option
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import released_after_failure, run_while_held
 from kvorum_cli.input_files import standard_output
@@ -200,13 +200,13 @@ async def _work(
 
     with tempfile.TemporaryFile() as stdin:
 
-        def variables(taken: Job) -> dict[str, str]:
+        def variables(taken: Job, fence: CommandFence) -> dict[str, str]:
             # Write the job here, because no other callback runs between taking the job and starting
             # the command.
             stdin.write(taken.value)
             stdin.seek(0)
             return {
-                **environment(taken, where),
+                **environment(taken, fence, where),
                 "KVORUM_JOB": str(taken.id),
                 "KVORUM_JOB_GROUP": as_variable(taken.group or b""),
                 "KVORUM_DELIVERIES": str(taken.deliveries),

@@ -24,6 +24,7 @@ from types import TracebackType
 from typing import BinaryIO, NamedTuple, Protocol, Self
 
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop, require_unix
+from kvorum_cli.fences import CommandFence
 from kvorum_cli.guarded import launcher, watchdog
 from kvorum_cli.guarded.terminal import Terminal
 from kvorum_cli.signals import available_signals, handling_signals
@@ -100,7 +101,7 @@ async def run_while_held[H: Held](
     *,
     name: str,
     ttl: float,
-    variables: Callable[[H], Mapping[str, str]],
+    variables: Callable[[H, CommandFence], Mapping[str, str]],
     stdin: BinaryIO | None = None,
     describe_failure: Callable[[H, int], str] | None = None,
     wait_children: bool = False,
@@ -129,15 +130,18 @@ async def run_while_held[H: Held](
         waiting.cancel()
 
     # On termination, leave the wait queue so that later waiters are not blocked.
-    with handling_signals([signal.SIGTERM, signal.SIGHUP], give_up):
+    with handling_signals([signal.SIGTERM, signal.SIGHUP], give_up), CommandFence() as fence:
         running = HeldCommand(command, name, ttl, stdin)
         try:
             async with running, acquisition as held:
                 code = await running.run(
-                    held, variables(held), math.inf if wait_children else CHILDREN_SECONDS
+                    held, variables(held, fence), math.inf if wait_children else CHILDREN_SECONDS
                 )
                 is_unfinished = wait_children and running.has_stopped_children
-                if not (code or is_unfinished) or describe_failure is None:
+                if not (code or is_unfinished):
+                    fence.end()
+                    return code
+                if describe_failure is None:
                     return code
                 # A `Job` learns its outcome only from the exception that ends its block. Raise the
                 # exception that the job should record now, and the `Stop` for the user after the

@@ -14,6 +14,7 @@ from kvorum._kv.fencing import fencing_of
 from kvorum._kv.packs import PackedPuts
 from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, TO_THE_END, common_prefix, prefix_end
+from kvorum._recipes.locks.acquisition import is_held_by_parent
 from kvorum._recipes.queues.info import JobState
 from kvorum._transactions.spanning import apply_txn, delete_atomically
 from kvorum._undo.reach import undo_since
@@ -34,6 +35,7 @@ __all__ = [
     "delete_atomically",
     "grant_atomically",
     "has_expired",
+    "is_held_by_parent",
     "prefix_end",
     "put_each",
     "readable_point",

@@ -74,11 +74,19 @@ async def _leave_without_with(
 
 
 def _prepare_exit(twin: BlockingContext[Any], block: _Block, *error: Any) -> None:
-    twin._exiting(block.entered)
+    twin._exiting(block.entered, _exception_in(error))
+
+
+def _prepare_exit_without_with(twin: BlockingContext[Any], *error: Any) -> None:
+    twin._exiting(None, _exception_in(error))
+
+
+def _exception_in(arguments: tuple[Any, ...]) -> BaseException | None:
+    return next((one for one in arguments if isinstance(one, BaseException)), None)
 
 
 _exit = releasing(_leave, _prepare_exit)
-_exit_without_with = releasing(_leave_without_with, lambda twin, *error: twin._exiting(None))
+_exit_without_with = releasing(_leave_without_with, _prepare_exit_without_with)
 
 
 class _Exit:
@@ -120,7 +128,7 @@ class BlockingContext[C: AbstractAsyncContextManager[Any]](Blocking[C]):
         """Return the twin of `entered`, which is the result of `__aenter__`."""
         return self
 
-    def _exiting(self, entered: Any) -> None:
+    def _exiting(self, entered: Any, error: BaseException | None) -> None:
         """Prepare an exit in the calling thread. `entered` is None without a `with` statement."""
 
     def __enter__(self) -> Self:

@@ -109,7 +109,8 @@ class Dispatcher:
         self._waiting_links: dict[Link, None] = {}
         """Includes every link that has waiting queries."""
         self._next_sweep = 0.0
-        self._wrong_cluster = ""
+        self.wrong_cluster = ""
+        """The message of `WrongCluster`, once every call must fail with that error."""
         """The error message, once every endpoint is known to belong to another cluster, or the
         cluster to have returned to a disk snapshot.
         """
@@ -220,8 +221,8 @@ class Dispatcher:
         `WrongCluster` if every endpoint belongs to another cluster, or `Unavailable` if the
         cluster is too old.
         """
-        if self._wrong_cluster:
-            raise WrongCluster(self._wrong_cluster)
+        if self.wrong_cluster:
+            raise WrongCluster(self.wrong_cluster)
         level = self.directory.level
         if level < OLDEST_LEVEL and self.table is not None and not _works_at_any_level(call):
             # This can be temporary: without a quorum, a node reports the level of its checkpoint.
@@ -286,14 +287,14 @@ class Dispatcher:
             self._log.warning("ignoring %s: %s", link.address, link.reason)
             self._drop_target(link, now)
             if self.directory.all_foreign():
-                self._wrong_cluster = self.describe()
+                self.wrong_cluster = self.describe()
                 if self.table is None:  # the application supplied the id
-                    self._wrong_cluster += (
+                    self.wrong_cluster += (
                         "; check the endpoints, or update cluster_id if the cluster was restored "
                         "or recreated"
                     )
                 for call in list(self.pending.calls):
-                    self.pending.fail(call, WrongCluster(self._wrong_cluster))
+                    self.pending.fail(call, WrongCluster(self.wrong_cluster))
             return link.reason
         self.cluster_id = hello.cluster_id
         self._principal = hello.principal
@@ -438,7 +439,7 @@ class Dispatcher:
     def _check_low_revision(self, link: Link, replies: Replies) -> None:
         self.rollbacks.check(link, replies)
         if error := self.rollbacks.error:
-            self._wrong_cluster = error
+            self.wrong_cluster = error
             self.pending.fail_all(WrongCluster(error), error)
 
     def _keep_waiting(self, link: Link, group: int, now: float) -> None:

@@ -15,6 +15,14 @@ from kvorum._operations import INT64_MAX, RESERVED
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import FenceList, Query, RangeRead
 
+_NOUNS = {
+    "double_barrier": "membership in",
+    "election": "leadership of",
+    "party": "membership in",
+    "queue": "job of",
+    "semaphore": "permit of",
+}
+
 
 class Fence:
     """One acquisition of a lock, permit, leadership or job, for the `holding` argument of writes.
@@ -94,11 +102,7 @@ class Fence:
 
     @property
     def _name(self) -> str:
-        _, kind, name, _ = self._key.decode(errors="backslashreplace").split("\x00")
-        if name.startswith("{") and name.find("}") == len(name) - 1:
-            name = name[1:-1]
-        nouns = {"queue": "job of", "election": "leadership of", "semaphore": "permit of"}
-        return f"the {nouns.get(kind, 'lock')} {name!r}"
+        return describe_hold(self._key)
 
     def _locate(self, table: RoutingTable) -> int:
         """Set `_encoded` and `_group`, and return the group."""
@@ -130,6 +134,14 @@ class Fence:
         )
         error._fence = self._key, self._token
         return error
+
+
+def describe_hold(key: bytes) -> str:
+    """Return the name of the lock, job or other recipe to which a holder's `key` belongs."""
+    _, kind, name, _ = key.decode(errors="backslashreplace").split("\x00", 3)
+    if name.startswith("{") and name.find("}") == len(name) - 1:
+        name = name[1:-1]
+    return f"the {_NOUNS.get(kind, 'lock')} {name!r}"
 
 
 class Held(Protocol):

@@ -1,4 +1,4 @@
-"""The fences of one call: those of its `holding` argument, or else of the enclosing blocks.
+"""The fences of one call: those of its `holding` argument, and of the enclosing blocks.
 
 All kinds of writes use `Fencing` to select their fences and to interpret a node's rejection.
 """
@@ -8,10 +8,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from kvorum._core.routing import RoutingTable
-from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError
+from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, LeaseLost
 from kvorum._io.caller import Caller
-from kvorum._kv.enclosing import Block, State, enclosing_blocks
+from kvorum._kv.enclosing import Block, State, enclosing_blocks, is_exempt
 from kvorum._kv.fence import Fence, Holding, check_cluster, fences_of
+from kvorum._kv.inherited import inherited_blocks
 from kvorum_proto.command_pb2 import FENCE_LOST
 from kvorum_proto.wire.rules import FENCE
 
@@ -21,8 +22,6 @@ successor. The time doubles whenever it was too short.
 """
 ITERATIONS_PER_WRITE = 16
 """A busy event loop needs longer, because a write to another partition takes many iterations."""
-
-_OPT_OUT = "; to write regardless of the lock, use 'with kvorum.unfenced():'"
 
 
 class Fencing:
@@ -46,14 +45,16 @@ class Fencing:
             fence = block.fence
             if fence._cluster != caller.dispatcher.cluster_id:
                 continue
-            if not _still_fences(block):
-                continue
-            fences = (*fences, fence)
+            if _still_fences(caller, block) and not (self.fences and self._names(fence)):
+                fences = (*fences, fence)
         encoded: dict[int, bytes] = {}
         for fence in fences:
             group = fence._group or fence._locate(table)
             encoded[group] = encoded.get(group, b"") + fence._encoded
         return encoded
+
+    def _names(self, fence: Fence) -> bool:
+        return any((one._key, one._token) == (fence._key, fence._token) for one in self.fences)
 
     @contextmanager
     def before_release(self) -> Iterator[None]:
@@ -94,33 +95,49 @@ class Fencing:
             fence = block.fence
             if (fence._key, fence._token) == error._fence:
                 await _until_left(caller, block, deadline)
-                if block.state is State.ENDED:
+                if block.was_released():
                     return
-                raise fence._report_loss(caller, _OPT_OUT) from None
+                if block.state is State.FAILED:
+                    raise _left_running(caller, block) from None
+                raise fence._report_loss(caller, block.remedy) from None
         raise error
 
     @property
     def _remedy(self) -> str:
-        return _OPT_OUT if self.blocks else ""
+        return self.blocks[-1].remedy if self.blocks else ""
 
 
-def _still_fences(block: Block) -> bool:
+def _still_fences(caller: Caller, block: Block) -> bool:
     """Return False if `block` has released its hold, and raise if it is known to have lost it."""
     # In this order, because another thread may end the block, which resets `loss`.
     reason, state = block.loss(), block.state
     if state is State.ENDED:
         return False
+    if state is State.FAILED:
+        raise _left_running(caller, block)
     if reason or state is State.LOST:
         reason = reason or "it was lost in the block that started this task"
-        raise block.fence._loss_error(reason, _OPT_OUT)
+        raise block.fence._loss_error(reason, block.remedy)
     return True
+
+
+def _left_running(caller: Caller, block: Block) -> LeaseLost:
+    """Return the error for work that a failed block has left running, and log the first one,
+    because such work is often not awaited.
+    """
+    reason = "its block has ended with an exception, and left this task or thread running"
+    error = block.fence._loss_error(reason, block.remedy)
+    if not block.has_rejected:
+        block.has_rejected = True
+        caller.environment.log.warning("rejected a write: %s", error)
+    return error
 
 
 def raise_known_loss(caller: Caller) -> None:
     """Raise the error with which an enclosing block would reject every write of `caller`."""
-    for block in enclosing_blocks():
+    for block in default_blocks():
         if block.fence._cluster == caller.dispatcher.cluster_id:
-            _still_fences(block)
+            _still_fences(caller, block)
 
 
 def lock_seconds(iteration_seconds: float) -> float:
@@ -152,7 +169,18 @@ def fencing_of(holding: Holding, *, by_default: bool = True) -> Fencing | None:
 
     Without `by_default`, the enclosing blocks are ignored.
     """
-    if holding is not None:
-        return holding if isinstance(holding, Fencing) else Fencing(fences_of(holding), ())
-    blocks = enclosing_blocks() if by_default else None
-    return Fencing((), blocks) if blocks else None
+    if isinstance(holding, Fencing):
+        return holding
+    blocks = default_blocks() if by_default else ()
+    return Fencing(fences_of(holding), blocks) if blocks or holding is not None else None
+
+
+def default_blocks() -> list[Block]:
+    """Return the holds that fence a write here without `holding`."""
+    try:
+        inherited = inherited_blocks()
+    except InvalidRequest:
+        if not is_exempt():
+            raise
+        inherited = ()
+    return enclosing_blocks(inherited)

@@ -14,6 +14,7 @@ from kvorum._core.results import LEASE, LEASE_KEEP_ALIVE
 from kvorum._errors import ClientClosed, KvorumError, LeaseNotFound, WrongLoop
 from kvorum._io.caller import Caller
 from kvorum._io.loop_thread import close_as_error
+from kvorum._kv.fence import describe_hold
 from kvorum._kv.renewal import KeptAliveLease, Renewals
 from kvorum._kv.revocations import Revocations
 from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query
@@ -25,6 +26,7 @@ keeper polls its own clock to detect leases that expired during a suspend.
 """
 DELETION_POLL_SECONDS = 0.05
 INHERITED = "it was acquired before a fork, and belongs to the parent process"
+WRONG_CLUSTER = "its cluster was restored or replaced"
 LEASES_PER_COMMAND = 1000
 LEASE_BITS = 63
 """The number of random bits drawn for a lease id, which is a positive int64. Collisions are
@@ -119,9 +121,16 @@ class LeaseKeeper:
         return now if ttl_ms else since
 
     def keep(
-        self, group: int, lease: int, *, ttl: float, since: float, ended: Callable[[str], None]
+        self,
+        group: int,
+        lease: int,
+        *,
+        ttl: float,
+        since: float,
+        ended: Callable[[str], None],
+        key: bytes = b"",
     ) -> KeptAliveLease:
-        """Start renewing `lease`, whose grant was sent at `since`.
+        """Start renewing `lease`, whose grant was sent at `since`. `key` is that of a recipe.
 
         If the lease is lost, `ended` is called with the reason. If renewals fail, that happens
         before the lease can expire in the cluster.
@@ -129,7 +138,8 @@ class LeaseKeeper:
 
         def report(reason: str) -> None:
             if not self._is_closed:
-                self.caller.environment.log.warning("lost lease %d: %s", lease, reason)
+                owner = f" of {describe_hold(key)}" if key else ""
+                self.caller.environment.log.warning("lost lease %d%s: %s", lease, owner, reason)
             ended(reason)
 
         kept_lease = KeptAliveLease(group, lease, ttl=ttl, since=since, ended=report)
@@ -140,15 +150,21 @@ class LeaseKeeper:
     def remaining(self, kept_lease: KeptAliveLease) -> float:
         """Return the seconds for which the lease is guaranteed to live without renewal."""
         now = self.now()
-        if not kept_lease.is_kept or self.caller.connections.is_inherited:
+        if not kept_lease.is_kept or self._common_loss():
             return 0.0
         return 0.0 if kept_lease.overdue(now) else kept_lease.expires_at - now
 
     def overdue(self, kept_lease: KeptAliveLease) -> str | None:
         """Return the reason why this process can no longer rely on the lease, or None."""
-        if kept_lease.is_kept and self.caller.connections.is_inherited:
-            return INHERITED
+        if kept_lease.is_kept and (reason := self._common_loss()):
+            return reason
         return kept_lease.overdue(self.now(), self._timer_at)
+
+    def _common_loss(self) -> str | None:
+        """Return why this process can rely on none of the leases, or None."""
+        if self.caller.connections.is_inherited:
+            return INHERITED
+        return WRONG_CLUSTER if self.caller.dispatcher.wrong_cluster else None
 
     def drop(
         self, kept_leases: Iterable[KeptAliveLease]
@@ -248,6 +264,8 @@ class LeaseKeeper:
 
     def _wake(self) -> None:
         self._timer = None
+        if self.caller.dispatcher.wrong_cluster:
+            self._renewals.end_all(WRONG_CLUSTER)
         now = self.now()
         if now < self._renewals.wake_at:
             self._set_timer()

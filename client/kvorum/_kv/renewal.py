@@ -198,6 +198,11 @@ class Renewals:
                 self._end(kept_lease, reason)
         self._plan()
 
+    def end_all(self, reason: str) -> None:
+        for kept_lease in self.kept_leases():
+            self._end(kept_lease, reason)
+        self._plan()
+
     def _end(self, kept_lease: KeptAliveLease, reason: str) -> None:
         if kept_lease.is_kept:
             kept_lease.loss = reason

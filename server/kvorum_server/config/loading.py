@@ -42,6 +42,7 @@ CLIENT_VARIABLES = frozenset(
         "KVORUM_EVENT_KIND",
         "KVORUM_EVENT_REVISION",
         "KVORUM_FENCES",
+        "KVORUM_FENCE_MARKERS",
         "KVORUM_FENCING_TOKEN",
         "KVORUM_JOB",
         "KVORUM_JOB_GROUP",

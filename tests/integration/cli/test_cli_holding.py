@@ -3,15 +3,19 @@
 import os
 import re
 import shlex
+import socket
+import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from kvorum import Client, Lock
+from kvorum import Client, Lock, unfenced
+from kvorum._kv.inherited import FENCES_VARIABLE, MARKERS_VARIABLE
 from kvorum_cli.exits import Exit
-from kvorum_cli.fences import FENCES_VARIABLE
 from kvorum_cli.main import run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
 from tests.kit.shell import KVORUM, Shell
@@ -45,7 +49,8 @@ def kv(kvorum: Shell) -> Iterator[Client]:
 @contextmanager
 def inherited(lock: Lock) -> Iterator[None]:
     """Hold `lock` during the block, and leave its fence in the environment."""
-    lock.acquire()  # `with` would also fence the commands, which run in this process
+    with unfenced():  # the commands run in this process
+        lock.acquire()
     os.environ[FENCES_VARIABLE] = f"{os.environ[FENCES_VARIABLE]} {lock.fence}"
     try:
         yield
@@ -102,7 +107,8 @@ WRITES = [
 @pytest.mark.parametrize("line", WRITES)
 def test_write_applies_only_while_the_lock_is_held(kvorum: Shell, kv: Client, line: str) -> None:
     def changes(*options: str, code: int = 0) -> bool:
-        arguments = prepare(kv, line)
+        with unfenced():  # the client inherits the fence too
+            arguments = prepare(kv, line)
         before = state_of(kv)
         outputs.append(kvorum(*arguments, *options, code=code))
         return state_of(kv) != before
@@ -125,7 +131,8 @@ def test_delete_in_batches_is_fenced(kvorum: Shell, kv: Client, options: tuple[s
     with inherited(kv.lock("job", ttl=60)):
         kvorum("delete", "--prefix", "many/", *options)
     assert kv.count(prefix="many/") == 0
-    kv.put_many(keys)
+    with unfenced():
+        kv.put_many(keys)
     kvorum("delete", "--prefix", "many/", *options, code=Exit.LOST)
     assert kv.count(prefix="many/") == len(keys)
 
@@ -215,11 +222,70 @@ def test_invalid_variable_rejects_only_fenced_writes(
     kvorum: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(FENCES_VARIABLE, "7")
-    assert OPT_OUT in kvorum("put", "a", "1", code=Exit.USAGE)
-    assert "'7' is not a fence" in kvorum("put", "a", "1", "--holding", code=Exit.USAGE)
+    assert "or pass --no-holding" in kvorum("put", "a", "1", code=Exit.USAGE)
+    assert "not a list of fences" in kvorum("put", "a", "1", "--holding", code=Exit.USAGE)
     kvorum("put", "a", "2", "--no-holding")
     assert kvorum("get", "a") == "2\n"
 
 
 def test_holding_without_a_lock_is_rejected(kvorum: Shell) -> None:
     assert "under 'kvorum lock'" in kvorum("put", "a", "1", "--holding", code=Exit.USAGE)
+
+
+WRITER = """
+import sys, threading, kvorum
+
+def write():
+    try:
+        kv.put(sys.argv[1], "1")
+    except kvorum.LockLost as error:
+        print(error)
+
+with kvorum.Client(timeout=60) as kv:
+    thread = threading.Thread(target=write)
+    thread.start()
+    thread.join()
+"""
+
+
+def test_every_thread_of_a_python_program_is_fenced(kvorum: Shell, kv: Client) -> None:
+    def write(key: str) -> str:
+        variables = os.environ | {"KVORUM_ENDPOINTS": kvorum.endpoints}
+        return subprocess.check_output(
+            [sys.executable, "-c", WRITER, key], env=variables, text=True
+        )
+
+    with inherited(kv.lock("job", ttl=60)):
+        assert write("held") == ""
+    assert "unset KVORUM_FENCES" in write("late")
+    with unfenced():
+        assert (bool(kv.get("held")), kv.get("late")) == (True, None)
+
+
+@pytest.mark.parametrize(
+    ("command_code", "is_elsewhere", "code"),
+    [(0, False, Exit.OK), (1, False, Exit.LOST), (0, True, Exit.LOST)],
+)
+def test_daemon_is_free_only_where_it_sees_that_its_command_has_succeeded(
+    kvorum: Shell, monkeypatch: pytest.MonkeyPatch, command_code: int, is_elsewhere: bool, code: int
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", os.getcwd())
+    script = f"printenv {FENCES_VARIABLE} {MARKERS_VARIABLE} > variables; exit {command_code}"
+    kvorum("lock", "deploy", "--", "sh", "-c", script, code=command_code)
+    assert len(list(Path().glob("kvorum-fence-*"))) == command_code
+    fences, markers = Path("variables").read_text().splitlines()
+    monkeypatch.setenv(FENCES_VARIABLE, fences)
+    monkeypatch.setenv(MARKERS_VARIABLE, markers)
+    if is_elsewhere:
+        monkeypatch.setattr(socket, "gethostname", lambda: "another machine")
+    kvorum("put", "daemon", "1", code=code)
+
+
+@pytest.mark.parametrize("wrapper", ["lock", "elect"])
+def test_nested_command_is_rejected_instead_of_waiting_for_itself(
+    kvorum: Shell, wrapper: str
+) -> None:
+    inner = shlex.join([*PROGRAM, wrapper, "nested", "--", "touch", "ran"])
+    kvorum(wrapper, "nested", "--", "sh", "-c", f"{inner} 2> error", code=Exit.REFUSED)
+    assert "would wait for itself" in Path("error").read_text()
+    assert not Path("ran").exists()

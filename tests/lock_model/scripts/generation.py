@@ -74,7 +74,7 @@ class Chooser:
             "fence": 0.2 + is_held,
             "write": 0.2 + is_held,
             "unmarked": self.writes,
-            "unfenced": bool(blocks) * (not generator),
+            "unfenced": (0.3 + bool(blocks)) * (not generator),
             "spawn": can_spawn * (4 if blocks else 0.2),
             "break": self.losses * bool(rules.grants),
             "expire": self.losses * bool(rules.grants) / 2,

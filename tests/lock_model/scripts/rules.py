@@ -65,8 +65,10 @@ class Rules:
                 self.actors[step.number] = Caller.new(caller.context.copy())
             case "unfenced":
                 caller.context.scopes.append(UNFENCED)
+                caller.context.exemptions += 1
                 blocks.append(UNFENCED)
             case "exit" if blocks[-1] is UNFENCED:
+                caller.context.exemptions -= 1
                 scopes = caller.context.scopes
                 del scopes[-1 - scopes[::-1].index(blocks.pop())]
             case "exit":
@@ -127,7 +129,9 @@ class Rules:
         if step.action == "with_in_helper":
             require(result is True, "a caller gets the token of another")
         can_move = step.action == "with" and bool(step.generator)
-        hold = Hold(grant, caller, is_block, is_block or step.action in ENTRIES, can_move)
+        is_entered = is_block or step.action in ENTRIES
+        fences = grant.is_exclusive and (is_entered or not caller.context.exemptions)
+        hold = Hold(grant, caller, is_block, is_entered, can_move, fences)
         self.add(step, handle, hold)
 
     def breaks(self, step, handle, own, rival):
@@ -171,7 +175,7 @@ class Rules:
         self.holds.remove(hold)
         is_home = caller.context is hold.caller.context
         hold.caller.context.scopes.remove(hold)
-        if hold.grant.is_lost:
+        if hold.grant.is_lost and hold.is_entered:
             # An exit in another context cannot distinguish the home context from its copies.
             hold.rejections = {True} if is_home and self.must_notice(hold) else EITHER
 
@@ -224,6 +228,7 @@ class Rules:
         elif not isinstance(result, Exception):
             if action == "write":
                 require(not hold.grant.is_lost, "a lost holder can write")
+                require(False in rejections(caller.context), "holding removes a fence")
             else:
                 require(result == hold.grant.token, "a caller gets the token of another")
                 require(action == "token" or True in hold.grant.seems_held, "a lost fence is valid")
@@ -231,7 +236,8 @@ class Rules:
             # The context of a generator's block may belong to other code by now.
             require_documented(result, ["reused object"])
         else:
-            is_allowed = hold.grant.is_lost and isinstance(result, LeaseLost)
+            is_rejected = action == "write" and True in rejections(caller.context)
+            is_allowed = (hold.grant.is_lost or is_rejected) and isinstance(result, LeaseLost)
             require(is_allowed, f"a holder's {action} fails with {type(result).__name__}")
 
     def describe(self, name, handle, caller, result):
@@ -261,7 +267,7 @@ def rejections(context):
     for scope in reversed(context.scopes):
         if scope is UNFENCED:
             break
-        if not (scope.is_entered and scope.grant.is_exclusive):
+        if scope.is_disowned or not scope.fences:
             continue
         if not scope.is_released:
             return results | {scope.grant.is_lost}

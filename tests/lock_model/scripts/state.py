@@ -27,6 +27,8 @@ class Grant:
 class Context:
     scopes: list = field(default_factory=list)
     """The holds and `UNFENCED` blocks that this context has started or copied, oldest first."""
+    exemptions: int = 0
+    """The running `UNFENCED` blocks that this context has started itself."""
 
     def copy(self):
         return Context(list(self.scopes))
@@ -64,6 +66,7 @@ class Hold:
         is_block: Whether a `with` statement or a decorator ends it.
         is_entered: Whether it is a block or an entry, as by `ExitStack`.
         can_move: Whether a generator runs the block, so that other code shares its context.
+        fences: Whether it fences the writes of its context.
         is_disowned: Whether `owned` has reported its loss, so that it need not be released.
         rejections: After its end, whether it may reject the writes of copied contexts.
     """
@@ -73,6 +76,7 @@ class Hold:
     is_block: bool
     is_entered: bool
     can_move: bool
+    fences: bool
     is_disowned: bool = False
     is_released: bool = False
     rejections: frozenset = frozenset()

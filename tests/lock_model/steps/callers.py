@@ -48,7 +48,7 @@ def notice_loss(harness, caller):
 
 def finish(harness, caller):
     with clearing_obstacle(harness, caller):
-        leave(harness, caller)
+        return leave(harness, caller)
 
 
 @contextmanager
@@ -77,6 +77,7 @@ def clearing_obstacle(harness, caller):
 
 
 def leave(harness, caller):
+    """End the body of `caller`, and return whether it has raised an exception."""
     model = harness.model
     own = harness.random.choice((None, None, OwnError()))
     is_lost = caller in model.lost
@@ -90,6 +91,7 @@ def leave(harness, caller):
         require(error is own, f"a block ends with {type(error).__name__}")
     if error is None:
         harness.add_job()
+    return own is not None
 
 
 def drain(harness):

@@ -7,16 +7,16 @@ from contextvars import copy_context
 from functools import partial
 from threading import Event
 
-from kvorum import Get, KvorumError, LockLost, unfenced
+from kvorum import Get, InvalidRequest, KvorumError, LockLost, unfenced
 from tests.lock_model.harness import TTL
-from tests.lock_model.idioms import FENCING_IDIOMS
+from tests.lock_model.idioms import ACQUIRE_IDIOMS, FENCING_IDIOMS
 from tests.lock_model.runtimes import OwnError, resolved
 from tests.lock_model.steps.callers import clearing_obstacle, finish, leave
 from tests.lock_model.steps.disruptions import await_renewal
 from tests.lock_model.violation import require
 from tests.lock_model.writing import Write, check_unmarked
 
-WRITERS = 8
+WRITERS = 9
 RELEASE_ITERATIONS = 50
 """Enough iterations of the event loop for an exit to send its request."""
 STALL_SECONDS = 0.3
@@ -26,6 +26,11 @@ STALL_SECONDS = 0.3
 def is_rejected(harness, caller):
     """Return whether the body of `caller` must not write without `holding`."""
     return harness.is_fenced(caller) and caller in harness.model.lost
+
+
+def is_fenced_block(harness, caller):
+    """Return whether the tasks of `caller` can stay rejected after its release."""
+    return harness.is_fenced(caller) and caller.idiom in FENCING_IDIOMS
 
 
 def prepare(harness, number):
@@ -68,18 +73,36 @@ def write_in_thread(harness, caller):
 
 
 def overtake(harness, caller):
-    """Exit a block while its tasks write. Without a loss, each write must be applied once."""
+    """Exit a block while its tasks write. Without a loss or an exception, each write must be
+    applied once.
+    """
     writes = [prepare(harness, number) for number in range(WRITERS)]
-    rejections = {is_rejected(harness, caller)}
+    is_lost, is_block = is_rejected(harness, caller), is_fenced_block(harness, caller)
     context = harness.call_in(caller, lambda _: resolved(copy_context()))
     spawn = partial(harness.runtime.spawn, context)
+    (left_write, check_left), (late_write, check_late), *racing = writes
+    pause = harness.runtime.new_body()
+
+    async def write_after_pause():
+        await pause.serve(None)
+        return await error_of(left_write)
+
+    left = spawn(write_after_pause)
+    harness.finished(pause.entered)
     # The writes end first, so that the lease of a pessimistic counter is not taken for a waiter's.
     with clearing_obstacle(harness, caller):
-        calls = [spawn(partial(error_of, write)) for write, _ in writes[:-1]]
-        leave(harness, caller)
-        calls.append(spawn(partial(error_of, writes[-1][0])))
-        for call, (_, check) in zip(calls, writes, strict=True):
-            check(harness.finished(call).result(), rejections)
+        calls = [spawn(partial(error_of, write)) for write, _ in racing]
+        try:
+            has_failed = leave(harness, caller) and is_block
+        finally:
+            pause.end()
+        # With asyncio, this task is like one that a timer starts after the exit.
+        late = spawn(partial(error_of, late_write))
+        for call, (_, check) in zip(calls, racing, strict=True):
+            check(harness.finished(call).result(), {is_lost and is_block, is_lost or has_failed})
+        check_left(harness.finished(left).result(), {(is_lost and is_block) or has_failed})
+        is_late_rejected = (is_lost and is_block) or (has_failed and not harness.is_async)
+        check_late(harness.finished(late).result(), {is_late_rejected})
 
 
 def write_during_release(harness, caller):
@@ -114,17 +137,62 @@ def write_during_release(harness, caller):
 
 def commit_after_exit(harness, caller):
     """Start a transaction in a task of a block, and commit it after the block's exit."""
-    rejections = {is_rejected(harness, caller)}
+    is_lost = is_rejected(harness, caller)
     context = harness.call_in(caller, lambda _: resolved(copy_context()))
     pause = harness.runtime.new_body()
     commit = partial(harness.runtime.paused_transaction, harness.kv, harness.other_key, pause.serve)
     call = harness.runtime.spawn(context, partial(error_of, commit))
     try:
         harness.until(lambda: pause.entered.done() or call.done(), "a call hangs")
-        finish(harness, caller)
+        has_failed = finish(harness, caller)
     finally:
         pause.end()
-    check_unmarked(harness.finished(call).result(), rejections)
+    is_left_over = is_fenced_block(harness, caller) and (is_lost or has_failed)
+    check_unmarked(harness.finished(call).result(), {is_left_over})
+
+
+def release_inside_transaction(harness):
+    """Make a transaction's write under a lock that is released before the commit."""
+    idiom = harness.random.choice((*FENCING_IDIOMS, *ACQUIRE_IDIOMS))
+    is_exempt = harness.random.random() < 0.3
+    harness.note(f"{idiom}, {is_exempt=}")
+    kv, key = harness.kv, harness.random.choice(harness.keys) + "/inside"
+    harness.operator.delete(key)
+
+    async def fill(transaction):
+        async def body(_):
+            with unfenced() if is_exempt else nullcontext():
+                transaction.put(key, "")
+
+        await resolved(harness.runtime.nest(idiom, kv.lock("inside", ttl=TTL), body))
+
+    error = harness.call(partial(error_of, partial(harness.runtime.in_transaction, kv, fill)))
+    is_written = harness.operator.get(key) is not None
+    require(is_written == is_exempt, "a transaction commits after its lock has ended")
+    require(is_exempt or isinstance(error, InvalidRequest), "a late commit has the wrong error")
+
+
+def acquire_for_other_code(harness):
+    """Acquire a lock in `unfenced()`, or in a task that such a block has started, and lose it."""
+    is_in_task = harness.random.random() < 0.5
+    harness.note(f"{is_in_task=}")
+    lock = harness.kv.lock("for-others", ttl=TTL)
+    write, check = prepare(harness, 0)
+
+    async def exempt_context():
+        with unfenced():
+            return copy_context()
+
+    async def step():
+        with nullcontext() if is_in_task else unfenced():
+            token = await resolved(lock.acquire())
+        await resolved(harness.clients[1].break_lock("for-others", token))
+        error = await error_of(write)
+        await resolved(lock.release())
+        return error
+
+    call = harness.runtime.spawn(harness.call(exempt_context), step)
+    check(harness.finished(call).result(), {is_in_task})
 
 
 def nest_other_lock(harness, caller):
@@ -135,14 +203,15 @@ def nest_other_lock(harness, caller):
     is_broken, is_outer_hidden, is_explicit = (random.random() < 0.4 for _ in range(3))
     harness.note(f"{idiom}, {is_broken=}, {is_outer_hidden=}, {is_explicit=}")
     (inside, check_inside), (behind, check_behind) = (prepare(harness, at) for at in range(2))
-    errors = []
+    errors, explicit = [], []
 
     async def body(lock):
         if is_broken:
             await resolved(harness.clients[1].break_lock(name, lock.token))
         errors.append(await error_of(inside))
-        if is_explicit and not is_broken:  # `holding` replaces the fence of a lost outer block
-            await resolved(harness.kv.put(harness.other_key, "", holding=lock))
+        if is_explicit:  # `holding` adds to the fence of the outer block
+            write = partial(harness.kv.put, harness.other_key, "", holding=lock)
+            explicit.append(await error_of(write))
 
     async def step(_):
         with unfenced() if is_outer_hidden else nullcontext():
@@ -153,7 +222,10 @@ def nest_other_lock(harness, caller):
 
     harness.call_in(caller, step)
     is_outer_rejected = is_rejected(harness, caller)
-    check_inside(errors[0], {is_broken or (is_outer_rejected and not is_outer_hidden)})
+    is_inside_rejected = is_broken or (is_outer_rejected and not is_outer_hidden)
+    check_inside(errors[0], {is_inside_rejected})
+    for error in explicit:
+        require(isinstance(error, LockLost) == is_inside_rejected, "holding removes a fence")
     check_behind(errors[1], {is_outer_rejected})
 
 
@@ -194,8 +266,7 @@ def use_unfenced_calls(harness, caller):
     async def step(_):
         await resolved(kv.get(harness.key))
         await resolved(kv.txn(then=[Get(harness.key)]))
-        await resolved(kv.barrier(name).close())
-        await resolved(kv.barrier(name).open())
+        await resolved(kv.barrier(name).wait(timeout=0))
         leadership = kv.election(name).campaign()
         await resolved(leadership.acquire())
         await resolved(leadership.proclaim("ready"))

@@ -50,7 +50,7 @@ async def run(ttl: float, loss: str, command: list[str]) -> int:
         command,
         name="the place",
         ttl=ttl,
-        variables=lambda lock: {"TOKEN": "7"},
+        variables=lambda lock, fence: {"TOKEN": "7"},
         wait_children="WAIT_CHILDREN" in os.environ,
     )
 

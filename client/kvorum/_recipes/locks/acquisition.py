@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 from kvorum._errors import InvalidRequest, Locked
 from kvorum._io.loop_thread import current_owner
 from kvorum._io.user_warning import warn_application
+from kvorum._kv.fence import Fence
+from kvorum._kv.inherited import inherited_blocks
 from kvorum._recipes.contender import PAUSE_SECONDS, Contender
 from kvorum._recipes.locks import ownership
 from kvorum._recipes.locks.hold import Hold
@@ -63,8 +65,11 @@ class Acquisition:
             raise InvalidRequest(deadlock)
         timer = WaitTimer(timeout, Locked, f"{lock._name} was held by others", deadlock)
         report = None
-        if holds and timeout is None:
-            report = asyncio.get_running_loop().call_later(REPORT_SECONDS, self._report, holds)
+        if timeout is None:
+            # A read lock can wait behind a writer that waits for an earlier read lock.
+            holds += self._client.holds.under([lock._queue.prefix])
+            if holds or _inherited_fences(lock):
+                report = asyncio.get_running_loop().call_later(REPORT_SECONDS, self._report, holds)
         self._client.waiting.add(waiting)
         try:
             async with timer:
@@ -139,7 +144,28 @@ class Acquisition:
 
     def _report(self, holds: list[Hold]) -> None:
         if any(hold.contender.is_held for hold in holds):
-            warn_application(
-                f"a call has waited {REPORT_SECONDS:g} s for {self._lock._name}, which the same "
-                "client holds; if the holder waits for that call, they are deadlocked"
-            )
+            holder = "the same client"
+        elif _inherited_fences(self._lock):
+            holder = "the 'kvorum' command around this process"
+        else:
+            return
+        warn_application(
+            f"a call has waited {REPORT_SECONDS:g} s for {self._lock._name}, which {holder} "
+            "holds; if the holder waits for that call, they are deadlocked"
+        )
+
+
+def _inherited_fences(lock: Lock) -> list[Fence]:
+    fences = (block.fence for block in inherited_blocks())
+    return [fence for fence in fences if fence._key.startswith(lock._queue.prefix)]
+
+
+async def is_held_by_parent(lock: Lock) -> bool:
+    """Return whether an enclosing `kvorum lock` or `kvorum elect` still holds `lock`."""
+    caller = lock._client.caller
+    for fence in _inherited_fences(lock):
+        holder = await lock.holder()
+        is_same_cluster = fence._cluster == caller.dispatcher.cluster_id
+        if is_same_cluster and holder is not None and holder.token == fence._token:
+            return True
+    return False

@@ -6,7 +6,7 @@ from types import FrameType
 from weakref import ref
 
 from kvorum._io.loop_thread import calling_thread
-from kvorum._kv.enclosing import Block
+from kvorum._kv.enclosing import Acquired, Block, is_in_unfenced
 
 _recorded: ContextVar[frozenset[ref[Owner]]] = ContextVar("kvorum owners", default=frozenset())
 """The owners of the acquisitions that have started in this context, or before it was copied."""
@@ -16,7 +16,7 @@ class Owner:
     """The thread, and the task if there is one, from which the application makes one call.
 
     Attributes:
-        block: The default fence, if the call enters an exclusive lock.
+        block: The default fence, if the call enters or acquires an exclusive lock.
         blocks_loop: Whether the application has called the blocking client in a task.
         can_move: Whether the call is a `with` statement that can continue in another thread, while
             this thread runs unrelated code.
@@ -45,15 +45,17 @@ class Owner:
         self.helper_frame: FrameType | None = None
         self.async_generator: FrameType | None = None
 
-    def record(self, *, fences: bool) -> None:
+    def record(self, *, fences: bool, is_entry: bool) -> None:
         """Record an acquisition in the current context, before it starts."""
         recorded = _recorded.get()
         # A task may hold thousands of locks, so drop old owners only at a power of two.
         if len(recorded).bit_count() == 1:
             recorded = frozenset([owner for owner in recorded if owner() is not None])
         _recorded.set(recorded | {ref(self)})
-        if fences:
-            self.block = Block()
+        if fences and is_entry:
+            self.block = Block().enter()
+        elif fences and not is_in_unfenced():
+            self.block = Acquired().enter()
 
     @property
     def is_recorded(self) -> bool:
@@ -65,10 +67,15 @@ class Owner:
         is_same_task = self._task is None or self._task is caller._task
         return is_same_task and self.thread is caller.thread and self.is_recorded
 
-    def end(self, *, is_lost: bool) -> None:
+    def drop_fence(self) -> None:
+        """End the fence of a lost `acquire()` that will not be released."""
+        if isinstance(self.block, Acquired):
+            self.block.drop()
+
+    def end(self, *, is_lost: bool, error: BaseException | None = None) -> None:
         self.helper_frame = self.async_generator = None
         if self.block is not None:
-            self.block.leave_context()
+            self.block.leave_context(error)
             self.block.end(is_lost=is_lost)
 
 

@@ -173,8 +173,8 @@ class Validator:
         if not fences:
             raise _invalid(
                 f"the fences must be an encoded FenceList with at most {FENCES_MAX} fences and "
-                f"{FENCES_BYTES_MAX} bytes; under more locks, pass those that protect the write "
-                "as holding="
+                f"{FENCES_BYTES_MAX} bytes; acquire further locks in 'with kvorum.unfenced():', "
+                "and pass those that protect the write as holding="
             )
         for key, _ in fences:
             self._key(key)
