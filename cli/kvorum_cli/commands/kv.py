@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from kvorum import InvalidRequest
 from kvorum_cli.calls import call_on_keys
 from kvorum_cli.commands.env_files import READERS, env_line
 from kvorum_cli.exits import Exit, Stop
@@ -373,7 +374,7 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
 @click.option(
     "--keep-ttl/--no-keep-ttl",
     default=None,
-    help="Keep or remove KEY's ttl or lease. [keep, unless --ttl is given]",
+    help="Keep or remove KEY's ttl or lease. If KEY has one, this or --ttl is required.",
 )
 @holding_option
 def cas(
@@ -404,9 +405,8 @@ def cas(
     if content is None:
         raise click.UsageError("the new value is missing: give --set or --set-file")
     name = os.fsencode(key)
-    keeps = ttl is None and keep_ttl is not False
     done = call_on_keys(
-        lambda client: _compare_and_set(client, name, content, expected, ttl, keeps, holding),
+        lambda client: _compare_and_set(client, name, content, expected, ttl, keep_ttl, holding),
         quoted_key(key),
     )
     _print_revision(done)
@@ -418,7 +418,7 @@ async def _compare_and_set(
     value: bytes,
     expected: bytes | None,
     ttl: float | None,
-    keep_ttl: bool,
+    keep_ttl: bool | None,
     holding: list[Fence] | None,
 ) -> PutResult:
     try:
@@ -435,6 +435,13 @@ async def _compare_and_set(
             state = f"has {_shorten(current.value)} at revision {current.mod_revision}"
         line = f"conflict: {quoted_key(key)} {state}; nothing was changed"
         raise Stop(Exit.CONFLICT, line) from None
+    except InvalidRequest as error:
+        if error._rule != "keep_ttl":
+            raise
+        raise InvalidRequest(
+            "the key has a TTL or lease, so nothing was changed; give --keep-ttl to keep its "
+            "expiry, --no-keep-ttl to make it permanent, or a new --ttl"
+        ) from None
 
 
 @click.command(

@@ -123,6 +123,10 @@ def _first_ttl(write: Write) -> Duration | None:
     return write.ttl if isinstance(write, ExpiringIncrement) else None
 
 
+def _sets_expiry(write: Write) -> bool:
+    return isinstance(write, Put) and (write.lease is not None or write.ttl is not None)
+
+
 def _moved(bound: int | None, by: int) -> int | None:
     return None if bound is None else bound + by
 
@@ -177,7 +181,7 @@ class Parts:
         self.writes: dict[bytes, Write] = {}
         self.jobs: list[NewJob] = []
         self.expiring: set[bytes] = set()
-        """The keys that were read and may have a lease or TTL, and have not been deleted since."""
+        """The keys that were read and may have a lease or TTL, which no later write has removed."""
         self._revisions: dict[int, int] = {}
         self._reads: dict[bytes, int] = {}
         """The `mod_revision` of each key that was read; 0 if the key was absent."""
@@ -216,20 +220,23 @@ class Parts:
     def remember(self, key: bytes, item: Item | None) -> Item | None:
         """Record that `key` was read as `item`. Return `item` with any buffered write applied."""
         self._reads[key] = 0 if item is None else item.mod_revision
-        self._note_expiry(item)
+        self._note_expiry(key, item)
         write = self.writes.get(key)
         return item if write is None else written_item(key, write, item)
 
     def own_item(self, key: bytes, write: Put | Delete) -> Item | None:
         """Return the item that a read of `key` gets after the buffered `write`."""
-        if isinstance(write, Put):
-            self.expiring.add(key)  # a later put then keeps whichever expiry `write` has
+        may_keep_expiry = isinstance(write, KeepingPut) and key not in self._reads
+        if may_keep_expiry or _sets_expiry(write):
+            self.expiring.add(key)
         return written_item(key, write, None)
 
-    def _note_expiry(self, item: Item | None) -> None:
-        # After a put or delete, the application reads its own write instead of `item`.
-        if item and item.lease and not isinstance(self.writes.get(item.key), (Put, Delete)):
-            self.expiring.add(item.key)
+    def _note_expiry(self, key: bytes, item: Item | None) -> None:
+        write = self.writes.get(key)
+        if isinstance(write, (Put, Delete)):
+            return  # the application reads its own write instead of `item`
+        if item.lease if item else write and _first_ttl(write):
+            self.expiring.add(key)
 
     async def scan(
         self,
@@ -251,7 +258,7 @@ class Parts:
         def consume(entry: tuple[bytes, Item | None]) -> Item:
             key, item = entry
             scanned.reached.append(key)
-            self._note_expiry(item)
+            self._note_expiry(key, item)
             write = own.get(key)
             if isinstance(write, Put):
                 effective_item = self.own_item(key, write)
@@ -286,7 +293,9 @@ class Parts:
 
     def write(self, key: bytes, write: Write) -> None:
         self.writes[key] = combined(self.writes.get(key), write)
-        if isinstance(write, Delete):
+        if key in self.expiring and not (
+            isinstance(write, (Increment, KeepingPut)) or _sets_expiry(write)
+        ):
             self.expiring.discard(key)
 
     # --- Committing ---

@@ -190,6 +190,7 @@ class TypedClient[T]:
         key: Bytes,
         function: Callable[[T | None], T | Awaitable[T | None] | None],
         *,
+        keep_ttl: bool = True,
         attempts_max: int = ATTEMPTS_MAX,
         holding: Holding = None,
         timeout: Duration | None = None,
@@ -218,7 +219,12 @@ class TypedClient[T]:
             return None if new is None else codec.encode(new)
 
         item = await self._client.update(
-            key, change, attempts_max=attempts_max, holding=holding, timeout=timeout
+            key,
+            change,
+            keep_ttl=keep_ttl,
+            attempts_max=attempts_max,
+            holding=holding,
+            timeout=timeout,
         )
         return typed_item(item, codec)
 

@@ -64,7 +64,7 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
 
         await kv.put("token", "good", ttl=600)
         for edit in (
-            lambda: kv.compare_and_set("token", "bad", expected="good"),
+            lambda: kv.compare_and_set("token", "bad", expected="good", keep_ttl=True),
             lambda: kv.put("token", "bad"),
             lambda: kv.delete("token"),
         ):

@@ -232,7 +232,9 @@ def test_cas_and_incr_set_keep_and_remove_ttl(kvorum: Shell, store: Client) -> N
     kvorum("incr", "n", "--ttl", "500")
     lease = store.get("n").lease
     assert store.lease_info(lease, of_key="n").ttl == 500
-    kvorum("cas", "n", "--expect", "1", "--set", "2")
+    assert "--no-keep-ttl" in kvorum("cas", "n", "--expect", "1", "--set", "2", code=5)
+    kvorum("cas", "n", "--expect", "0", "--set", "2", code=3)
+    kvorum("cas", "n", "--expect", "1", "--set", "2", "--keep-ttl")
     assert store.get("n").lease == lease
     kvorum("cas", "n", "--expect", "2", "--set", "3", "--ttl", "700")
     assert store.lease_info(store.get("n").lease, of_key="n").ttl == 700

@@ -48,28 +48,51 @@ async def test_compare_and_set_sets_keeps_and_removes_the_ttl(kv):
 
 
 @pytest.mark.parametrize("by_value", [False, True])
-async def test_compare_and_set_keeps_the_ttl_by_default(kv, by_value):
-    await kv.put("a", "1", ttl=HOUR)
-    await kv.compare_and_set("a", "2", expected="1" if by_value else await kv.get("a"))
-    assert ((await kv.get("a")).text, await ttl_of(kv, "a")) == ("2", 3600)
-    await kv.compare_and_set("a", "3", expected="2", ttl=60)
-    assert await ttl_of(kv, "a") == 60
+async def test_compare_and_set_of_an_expiring_key_requires_a_choice(kv, by_value):
+    await kv.put("seat", "held", ttl=HOUR)
+    held = await kv.get("seat")
+    expected = "held" if by_value else held
+    with pytest.raises(InvalidRequest, match="keep_ttl=False"):
+        await kv.compare_and_set("seat", "sold", expected=expected)
+    with pytest.raises(InvalidRequest, match="keep_ttl=False"):
+        await kv.typed(TEXT).compare_and_set("seat", "sold", expected=held)
+    assert await kv.get("seat") == held
+    await kv.compare_and_set("seat", "held by Ada", expected=expected, ttl=60)
+    assert await ttl_of(kv, "seat") == 60
+    for outdated in (expected, None):  # a second buyer
+        with pytest.raises(Conflict):
+            await kv.compare_and_set("seat", "sold", expected=outdated)
 
 
-async def test_transaction_keeps_the_ttl_only_of_a_key_that_it_has_read(kv):
-    keys = ("read", "scanned", "unread", "permanent")
+async def test_transaction_requires_a_choice_only_for_an_expiring_key_that_it_has_read(kv):
+    keys = ("read", "scanned", "unread", "sold", "deleted")
     for key in keys:
         await kv.put(key, "1", ttl=HOUR)
     async with kv.typed(TEXT).transaction() as t:
-        await t.get_many(["read", "permanent"])
-        async for item in t.scan(prefix="scanned"):
-            t.put(item.key, "2")
-        t.put("read", "2")
-        t.put("unread", "2")
-        t.put("permanent", "2", keep_ttl=False)
+        await t.get_many(["read", "sold", "deleted", "new"])
+        assert [item.value async for item in t.scan(prefix="scanned")] == ["1"]
         t.put("own", "1", ttl=60)
-        t.put("own", (await t.get("own")).value + "2")
-    assert [await ttl_of(kv, key) for key in (*keys, "own")] == [3600, 3600, None, None, 60]
+        t.increment("hits", ttl=60)
+        await t.get_many(["own", "hits"])
+        for key in ("read", "scanned", "own", "hits"):
+            with pytest.raises(InvalidRequest, match="keep_ttl=False"):
+                t.put(key, "2")
+            t.put(key, "2", keep_ttl=True)
+        t.put("sold", "2", keep_ttl=False)
+        t.delete("deleted")
+        for key in ("unread", "sold", "deleted", "new"):
+            t.put(key, "3")
+            t.put(key, (await t.get(key)).value + "4")
+    ttls = [await ttl_of(kv, key) for key in (*keys, "own", "hits", "new")]
+    assert ttls == [3600, 3600, None, None, None, 60, 60, None]
+
+
+async def test_update_keeps_the_ttl_unless_keep_ttl_is_false(kv):
+    await kv.put("seat", "held", ttl=HOUR)
+    await kv.update("seat", lambda _: "still held")
+    assert await ttl_of(kv, "seat") == 3600
+    sold = await kv.typed(TEXT).update("seat", lambda _: "sold", keep_ttl=False)
+    assert (sold.raw, sold.lease) == (await kv.get("seat"), 0)
 
 
 async def test_increment_applies_its_ttl_only_to_a_new_key(kv):

@@ -167,10 +167,9 @@ class Execution:
                 for name in KEYS[KEYS.index(key) :]:
                     self.observe(name, found.get(name))
             case "put":
-                t.put(key, value)
+                t.put(key, value, keep_ttl=False if key in self.expiring else None)
                 self.writes[key] = value
-                if key not in self.expiring:
-                    self.removed_ttls.add(key)
+                self.removed_ttls.add(key)
             case "keep_ttl":
                 t.put(key, value, keep_ttl=True)
                 self.writes[key] = value

@@ -178,7 +178,7 @@ def test_edit_that_kept_the_lease_is_reverted_and_keeps_it(selection):
         before = [(item.value, item.lease) async for item in kv.scan(prefix="s/")]
         point = await kv.restore_point(prefix="s/")
         for key in [selection["key"]] if "key" in selection else await keys(kv):
-            await kv.compare_and_set(key, "new", expected="old")
+            await kv.compare_and_set(key, "new", expected="old", keep_ttl=True)
         await asyncio.sleep(10)
         plan = await kv.revert(**selection, to=point)
         assert [(item.value, item.lease) async for item in kv.scan(prefix="s/")] == before

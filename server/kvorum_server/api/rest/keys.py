@@ -40,7 +40,7 @@ async def put_key(call: RestCall) -> web.StreamResponse:
     preconditions = Preconditions(call.request)
     ttl = call.parameters.seconds("ttl")
     can_keep_ttl = preconditions.requires_presence and ttl is None
-    keeps_ttl = call.parameters.flag("keep_ttl", default=can_keep_ttl)
+    keeps_ttl = call.parameters.flag("keep_ttl")
     if keeps_ttl and not can_keep_ttl:
         raise InvalidRequest("keep_ttl=true requires If-Match, and cannot be combined with ttl")
     if "Content-Range" in call.request.headers:
@@ -58,7 +58,10 @@ async def put_key(call: RestCall) -> web.StreamResponse:
         if preconditions:
             ttl_ms = 0 if ttl is None else as_ttl_ms(ttl)
             put = wire.Put(key=key, value=value, ttl_ms=ttl_ms, ignore_lease=keeps_ttl)
-            revision = await preconditions.write(call.backend, key, wire.Operation(put=put))
+            only_permanent = can_keep_ttl and "keep_ttl" not in call.parameters
+            revision = await preconditions.write(
+                call.backend, key, wire.Operation(put=put), only_permanent=only_permanent
+            )
         else:
             revision = (await call.client.put(key, value, ttl=ttl)).revision
     assert revision is not None, "only a delete needs an existing key"

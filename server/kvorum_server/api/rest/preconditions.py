@@ -85,9 +85,16 @@ class Preconditions:
             raise _failed("If-Match")
         return self._none_match is None or not self._none_match.matches(revision)
 
-    async def write(self, backend: Backend, key: bytes, operation: wire.Operation) -> int | None:
+    async def write(
+        self,
+        backend: Backend,
+        key: bytes,
+        operation: wire.Operation,
+        *,
+        only_permanent: bool = False,
+    ) -> int | None:
         """Atomically apply `operation` to `key` if the conditions hold, and raise RestError
-        otherwise.
+        otherwise. With `only_permanent`, raise InvalidRequest if they hold for a key that expires.
 
         Return the revision of the write, or None if the key to delete does not exist.
         """
@@ -102,6 +109,10 @@ class Preconditions:
                 # "matches some tag".
                 no_match = absent if tags.is_any else tags.inequalities(key)
                 steps.append((header, no_match, header == "If-None-Match"))
+        if only_permanent:
+            operation = wire.Operation(
+                txn=wire.Txn(compares=[wire.Compare(key=key, lease=0)], success=[operation])
+            )
         for _, compares, allows in reversed(steps):
             txn = wire.Txn(compares=compares)
             (txn.success if allows else txn.failure).append(operation)
@@ -115,6 +126,11 @@ class Preconditions:
                     raise _failed(header)
                 return None
             result = result.txn.results[0]
+        if only_permanent and not result.txn.succeeded:
+            raise InvalidRequest(
+                "the key has a TTL or lease, so it was not written; add ?keep_ttl=true to keep its "
+                "expiry, ?keep_ttl=false to make it permanent, or a new ?ttl=SECONDS"
+            )
         return outcome.txn.revision
 
 

@@ -53,11 +53,14 @@ class Parameters:
     def key(self, name: str) -> bytes | None:
         return self._values.get(name)
 
-    def flag(self, name: str, *, default: bool = False) -> bool:
+    def __contains__(self, name: str) -> bool:
+        return name in self._values
+
+    def flag(self, name: str) -> bool:
         """Return the boolean parameter `name`. A parameter without a value is true."""
         value = self._values.get(name)
         if value is None:
-            return default
+            return False
         if value not in (b"", b"true", b"false"):
             raise self._invalid(name, f"the query parameter {name} must be true or false")
         return value != b"false"

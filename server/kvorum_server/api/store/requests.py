@@ -109,14 +109,23 @@ def _fill_compare_and_set(command: wire.Submission, request: api.CompareAndSetRe
     else:
         expected.version = 0  # the key must not exist
     exists = not expected.HasField("version")
-    keeps_ttl = exists and (request.keep_ttl or not request.HasField("keep_ttl"))
+    keeps_ttl = exists and request.keep_ttl
     command.txn.success.add(put=wire.Put(key=key, value=request.value, ignore_lease=keeps_ttl))
     command.txn.failure.add().range.key = key
+    if exists and not request.HasField("keep_ttl"):
+        command.txn.compares.add(key=key, lease=0)
+        # This empty txn succeeds if only the key's lease has prevented the write.
+        command.txn.failure.add().txn.compares.append(expected)
     return key
 
 
 def _compare_and_set_result(result: wire.Result) -> Message:
     txn = result.txn
+    if not txn.succeeded and len(txn.results) > 1 and txn.results[1].txn.succeeded:
+        raise InvalidRequest(
+            "the key has a TTL or lease, so it was not written; set keep_ttl to true to keep its "
+            "expiry, or to false to make it permanent"
+        )
     response = api.CompareAndSetResult(succeeded=txn.succeeded, revision=txn.revision)
     if not txn.succeeded and txn.results[0].range.items:
         response.current.CopyFrom(txn.results[0].range.items[0])

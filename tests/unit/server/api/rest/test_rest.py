@@ -210,10 +210,19 @@ async def test_ttl_is_set_with_and_without_a_precondition(rest):
         assert (await rest.kv.lease_info((await rest.kv.get("k")).lease)).ttl == 90.5
 
 
-async def test_if_match_keeps_the_expiry_unless_the_request_changes_it(rest):
+async def test_if_match_on_an_expiring_key_requires_a_choice(rest):
+    tag = preconditions.entity_tag((await rest.kv.put("k", "held", ttl=60)).revision)
+    for match in (tag, "*"):
+        status, body, _ = await rest("PUT", "/v1/kv/k", b"sold", If_Match=match)
+        assert (status, b"keep_ttl=false" in body) == (400, True)
+    assert (await rest("PUT", "/v1/kv/k", b"sold", If_Match='"999"'))[0] == 412
+    assert (await rest.kv.get("k")).value == b"held"
+
+
+async def test_if_match_keeps_replaces_or_removes_the_expiry(rest):
     lease = await rest.kv.grant_lease(60)
     for expiry in ({"ttl": 60}, {"lease": lease}):
-        for query, ttl in (("", 60), ("?keep_ttl", 60), ("?ttl=90", 90), ("?keep_ttl=false", None)):
+        for query, ttl in (("?keep_ttl", 60), ("?ttl=90", 90), ("?keep_ttl=false", None)):
             for is_any in (False, True):
                 revision = (await rest.kv.put("k", "old", **expiry)).revision
                 before = await rest.kv.get("k")

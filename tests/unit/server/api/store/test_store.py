@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc.aio
+import pytest
 
 from kvorum import AsyncClient
 from kvorum_proto import command_pb2 as wire
@@ -58,10 +59,24 @@ async def serving(directory: Path, **options: Any) -> AsyncIterator[Setup]:
         yield Setup(node, kv, channel)
 
 
-async def test_compare_and_set_keeps_the_expiry_unless_keep_ttl_is_false(tmp_path: Path) -> None:
+async def test_compare_and_set_of_an_expiring_key_requires_keep_ttl(tmp_path: Path) -> None:
+    async with serving(tmp_path) as setup:
+        revision = (await setup.kv.put("k", "held", ttl=60)).revision
+        retried = {"expected_revision": revision, "request_id": "sale"}
+        for expected in ({"expected_value": b"held"}, retried, retried):
+            request = api.CompareAndSetRequest(key=b"k", value=b"sold", **expected)
+            with pytest.raises(grpc.aio.AioRpcError, match="set keep_ttl") as raised:
+                await start_call(setup.channel, request)
+            assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
+        request = api.CompareAndSetRequest(key=b"k", value=b"sold", expected_value=b"free")
+        assert (await start_call(setup.channel, request)).current.value == b"held"
+        await setup.kv.put("k", "free")
+        assert (await start_call(setup.channel, request)).succeeded
+
+
+async def test_compare_and_set_keeps_or_removes_the_expiry(tmp_path: Path) -> None:
     async with serving(tmp_path) as setup:
         for options, is_kept in (
-            ({}, True),
             ({"keep_ttl": True}, True),
             ({"keep_ttl": False}, False),
         ):
