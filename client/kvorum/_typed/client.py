@@ -6,6 +6,7 @@ from functools import update_wrapper
 from typing import Any, Literal, SupportsIndex, cast
 
 from kvorum._blocking import Blocking, blocking, factory, iterating, plain
+from kvorum._errors import InvalidRequest
 from kvorum._kv.fence import Holding
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.watch import Places
@@ -17,7 +18,7 @@ from kvorum._transactions.methods import TransactionMethods
 from kvorum._transactions.transactions import Protocol, Transaction
 from kvorum._typed.snapshot import BlockingTypedSnapshot, TypedSnapshot
 from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
-from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
+from kvorum._typed.values import Codec, TypedItem, is_modified, typed_item, typed_items
 from kvorum._typed.view import BlockingTypedView, TypedView
 from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
 from kvorum._types import (
@@ -204,6 +205,7 @@ class TypedClient[T]:
 
         Raises:
             DecodeError: The stored value does not decode. Nothing was changed.
+            InvalidRequest: `function` modified its argument, but returned None.
 
         Example::
 
@@ -214,9 +216,17 @@ class TypedClient[T]:
         name = as_key(key)
 
         async def change(old: bytes | None) -> Bytes | None:
-            result = function(None if old is None else decode_value(name, old, codec.decode))
+            value = None if old is None else decode_value(name, old, codec.decode)
+            result = function(value)
             new = await result if inspect.isawaitable(result) else result
-            return None if new is None else codec.encode(new)
+            if new is not None:
+                return codec.encode(new)
+            if old is not None and value is not None and is_modified(value, old, codec):
+                raise InvalidRequest(
+                    f"the function modified the value of {name!r} in place but returned None, so "
+                    "nothing was written; return the new value, or leave the argument unchanged"
+                )
+            return None
 
         item = await self._client.update(
             key,

@@ -101,6 +101,21 @@ class TypedItem[T]:
         return f"TypedItem({self.raw!r})"
 
 
+def is_modified[T](value: T, stored: bytes, codec: Codec[T]) -> bool:
+    """Return whether `value` has provably changed since it was decoded from `stored`."""
+
+    def encoded(candidate: T) -> Bytes | None:
+        try:
+            return codec.encode(candidate)
+        except Exception:  # noqa: BLE001 - a codec may decode values that it cannot encode
+            return None
+
+    # Not every class defines `==`, and `stored` may be formatted differently.
+    original = encoded(codec.decode(stored))
+    # The second comparison detects a codec whose results vary, such as one that encrypts.
+    return encoded(value) != original and encoded(codec.decode(stored)) == original
+
+
 def typed_item[T](raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
     return None if raw is None else TypedItem(raw, codec)
 

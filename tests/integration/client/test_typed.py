@@ -1,13 +1,25 @@
 """Values as text, JSON or models, with both clients."""
 
 import inspect
+import io
+import os
 import pickle
 import subprocess
 import sys
 
 import pytest
 
-from kvorum import JSON, TEXT, Client, Codec, Conflict, DecodeError, OutOfBounds, Transaction
+from kvorum import (
+    JSON,
+    TEXT,
+    Client,
+    Codec,
+    Conflict,
+    DecodeError,
+    InvalidRequest,
+    OutOfBounds,
+    Transaction,
+)
 from kvorum._typed import client, transaction, values, view, watch
 from tests.unit.client.interrupts import each_interrupt
 
@@ -241,3 +253,24 @@ def test_typed_increment_respects_its_bounds(cluster):
         with pytest.raises(OutOfBounds):
             typed.run_transaction(lambda t: t.increment("stock", -2, minimum=0))
         assert typed.get("stock").value == 1
+
+
+async def test_update_that_only_modifies_its_argument_is_rejected(kv):
+    await kv.put("cart", '{"tea": 1}')
+    with pytest.raises(InvalidRequest, match="return the new value"):
+        await kv.typed(JSON).update("cart", lambda cart: cart.update(milk=2))
+    assert (await kv.get("cart")).json() == {"tea": 1}
+
+
+@pytest.mark.parametrize(
+    ("codec", "stored"),
+    [
+        (JSON, '{ "tea" : 1 }'),
+        (JSON, "[NaN]"),
+        (Codec(io.BytesIO.getvalue, io.BytesIO), "no equality"),
+        (Codec(lambda value: os.urandom(8) + value, lambda raw: raw[8:]), "8 random bytes"),
+    ],
+)
+async def test_update_that_returns_none_leaves_an_unmodified_value(kv, codec, stored):
+    revision = (await kv.put("k", stored)).revision
+    assert (await kv.typed(codec).update("k", lambda _: None)).mod_revision == revision
