@@ -4,7 +4,9 @@
 2. Then read the first pages. Each read waits until the range has no write lock, so their revisions
    include every transaction that had committed before this step.
 3. These revisions are a cut unless a transaction across groups wrote to the range after the floor.
-4. Otherwise reserve the range, which pauses such transactions, and repeat the steps.
+4. Otherwise reserve the range, which pauses such transactions, and repeat the steps with a
+   probe of one key instead of the pages. The caller reads the pages at the cut afterwards, so that
+   the pause does not depend on its bandwidth.
 
 A reservation only makes step 3 succeed, so its loss causes a retry. "Consistent reads" in
 docs/develop/design.md has the proof.
@@ -44,7 +46,7 @@ class Cut:
     revisions: Revisions
     later: dict[bytes, LaterWrite] = field(default_factory=dict)
     first_pages: list[ScanResult] = field(default_factory=list)
-    """The responses to the query with which the cut was found, in the order of `revisions`."""
+    """The query's first responses, in the order of `revisions`, or none if it has not run."""
 
 
 def start_page(
@@ -63,9 +65,9 @@ async def present_revisions(timeline: Timeline) -> Revisions:
 
 
 async def present_cut(timeline: Timeline, query: Query) -> Cut:
-    """Run the range `query` at a cut that includes all acknowledged writes.
+    """Return a cut for the range `query` that includes all acknowledged writes.
 
-    A stale `query` reads each group independently.
+    The cut of a count always has its `first_pages`. A stale `query` reads each group independently.
     """
     if len(timeline.groups) <= 1 or query.consistency == Query.STALE:
         return await _read(timeline, query)
@@ -159,6 +161,9 @@ async def _under_reservation(
         # If this fails, the reads report the cause, such as a transaction in doubt.
         deadline = asyncio.get_running_loop().time() + countdown.remaining / 2
         await reservation.acquire(hold_seconds, deadline)
-        return await _floor_and_cut(timeline, query, countdown)
+        if query.range.count_only:
+            return await _floor_and_cut(timeline, query, countdown)
+        floor, probed = await _floor_and_cut(timeline, _probe(timeline), countdown)
+        return floor, Cut(probed.revisions)
     finally:
         reservation.release()

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum import Locked, Unavailable
 from kvorum._archive.state import archived_state
+from kvorum._kv import cuts
 from kvorum._kv.reservation import HOLD_SECONDS_MIN, Reservation
 from kvorum_proto.text.times import from_microseconds
 from tests.archive_model.archiving import archive
@@ -136,6 +137,51 @@ def test_scan_that_loses_its_reservation_reads_whole_transactions(monkeypatch):
 
     run_client(program)
     assert next(numbers) > 30, "too few scans needed a reservation"
+
+
+def test_scan_and_count_download_no_value_under_their_reservation(monkeypatch):
+    acquire, release, start_page = Reservation.acquire, Reservation.release, cuts.start_page
+    is_reserved, reserved_reads = False, []
+
+    async def noted_acquire(self, *arguments):
+        nonlocal is_reserved
+        is_reserved = is_reserved or asyncio.current_task().get_name() == "reader"
+        return await acquire(self, *arguments)
+
+    def noted_release(self):
+        nonlocal is_reserved
+        is_reserved = is_reserved and asyncio.current_task().get_name() != "reader"
+        release(self)
+
+    def noted_page(caller, group, query, *arguments):
+        if is_reserved:
+            reserved_reads.append(query.range)
+        return start_page(caller, group, query, *arguments)
+
+    monkeypatch.setattr(Reservation, "acquire", noted_acquire)
+    monkeypatch.setattr(Reservation, "release", noted_release)
+    monkeypatch.setattr(cuts, "start_page", noted_page)
+
+    async def program(kv):
+        async def work(seed):
+            chance = random.Random(seed)
+            while True:
+                await pay(kv, chance)
+
+        asyncio.current_task().set_name("reader")
+        await kv.put_many(dict.fromkeys(KEYS, "0"))
+        workers = [asyncio.create_task(work(seed)) for seed in range(8)]
+        for _ in range(5):
+            assert sum([int(item.value) async for item in kv.scan(prefix="bank/")]) == 0
+            assert await kv.count(prefix="bank/") == len(KEYS)
+        for worker in workers:
+            worker.cancel()
+        await asyncio.wait(workers)
+
+    run_client(program)
+    assert {(read.limit, read.keys_only) for read in reserved_reads if not read.count_only} == {
+        (1, True)
+    }
 
 
 def test_transactions_resume_as_soon_as_a_reader_releases_its_range():
