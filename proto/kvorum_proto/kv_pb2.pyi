@@ -250,12 +250,14 @@ class WatchEvents(_message.Message):
     def __init__(self, watch: _Optional[int] = ..., events: _Optional[_Iterable[_Union[WatchEvent, _Mapping]]] = ...) -> None: ...
 
 class WatchEvent(_message.Message):
-    __slots__ = ("item", "previous")
+    __slots__ = ("item", "previous", "expired")
     ITEM_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRED_FIELD_NUMBER: _ClassVar[int]
     item: _command_pb2.Item
     previous: _command_pb2.Item
-    def __init__(self, item: _Optional[_Union[_command_pb2.Item, _Mapping]] = ..., previous: _Optional[_Union[_command_pb2.Item, _Mapping]] = ...) -> None: ...
+    expired: bool
+    def __init__(self, item: _Optional[_Union[_command_pb2.Item, _Mapping]] = ..., previous: _Optional[_Union[_command_pb2.Item, _Mapping]] = ..., expired: _Optional[bool] = ...) -> None: ...
 
 class WatchProgress(_message.Message):
     __slots__ = ("group", "revision", "newest_watch")

@@ -84,10 +84,12 @@ def event_of(message: WatchEvent) -> Event:
     if event.version:
         event.kind, event.value = "put", item.value
         event.create_revision, event.lease = item.create_revision, item.lease
+        event.expired = False
     else:
         event.kind, event.value = "delete", b""
         event.create_revision = event.lease = 0
-    event.time, event.user, event.expired = None, "", False
+        event.expired = message.expired
+    event.time, event.user = None, ""
     event.__class__ = Event
     return event  # type: ignore[no-any-return]
 

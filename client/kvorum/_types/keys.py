@@ -90,7 +90,7 @@ class Event:
         time: The time of the change on the leader's clock; None in a watch, or if it is unknown.
         user: The name of the user who made the change; empty in a watch, or if the user is
             anonymous or unknown.
-        expired: Whether the key was deleted because its lease expired. False in a watch.
+        expired: Whether the key was deleted because its TTL or lease expired.
     """
 
     kind: Literal["put", "delete"]

@@ -81,3 +81,16 @@ async def test_ttl_of_key_that_always_changes_meets_its_deadline(kv, monkeypatch
     before_lease_queries(kv, monkeypatch, lambda: kv.put("a", "", ttl=100))
     with pytest.raises(DeadlineExceeded):
         await kv.ttl("a", timeout=0.3)
+
+
+async def test_watch_reports_which_deletes_are_expiries(kv):
+    async with kv.watch("k") as live:
+        start = (await kv.put("k", "deleted", ttl=600)).revision
+        await kv.delete("k")
+        async with kv.lease() as lease:
+            await kv.put("k", "revoked", lease=lease)
+        await kv.put("k", "expires", ttl=1)
+        expected = [False] * 5 + [True]
+        assert [(await live.next(30)).expired for _ in expected] == expected
+    async with kv.watch("k", from_revision=start) as replayed:
+        assert [(await replayed.next(30)).expired for _ in expected] == expected

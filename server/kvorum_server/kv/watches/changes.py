@@ -8,11 +8,13 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from typing import Final
 
+from kvorum_proto.command_pb2 import EventTrailer
 from kvorum_server.kv.rows import EVENT_KEY, REVISION, events, mod_revision
 from kvorum_server.kv.versions.history import History
 from kvorum_server.kv.versions.mvcc import PARTS_PER_EVENT, Versions
+from kvorum_server.kv.versions.timeline import author_of, trailer_of
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.rows import CLEARED, Table, escape, table_end, table_prefix
+from kvorum_server.storage.rows import CLEARED, PREFIX_BYTES, Table, escape, table_end, table_prefix
 from kvorum_server.storage.time_slice import TimeSlice
 
 Position = tuple[int, int]
@@ -41,6 +43,8 @@ class Changes:
         "_history",
         "_marks",
         "_recent_from",
+        "_trailer",
+        "_trailer_revisions",
         "_versions",
         "oldest_revision",
         "values",
@@ -61,6 +65,9 @@ class Changes:
         """The *marks* of the last large revision that was read: for some of its event rows, the
         position of the first event and the row key.
         """
+        self._trailer = EventTrailer()
+        self._trailer_revisions = (0, 0)
+        """The first and the last revision to which ``_trailer`` is known to apply."""
         self.oldest_revision = versions.compacted_revision + 1
         """The first revision after the last compaction, as of the last call of :meth:`listen`.
 
@@ -169,6 +176,17 @@ class Changes:
     def complete(self, key: bytes, version: bytes) -> bytes:
         """Return the `version` of an event with its value (see ``versions/large_values.py``)."""
         return self.values.complete(self._current_prefix + escape(key), version)
+
+    def is_expiry(self, revision: int) -> bool:
+        """Return whether `revision` deleted expired keys. This reads one row per log entry."""
+        first, last = self._trailer_revisions
+        if not first <= revision <= last:
+            start = self._event_prefix + EVENT_KEY.pack(revision, 0)
+            row_key, row = next(self._engine.scan(start, self._event_end))
+            self._trailer = trailer_of(row)
+            self._trailer_revisions = revision, EVENT_KEY.unpack_from(row_key, PREFIX_BYTES)[0]
+        author = author_of(self._trailer, revision)
+        return author is not None and author.expired
 
     def before(self, change: Change) -> bytes | None:
         """Return the version that `change` replaced, or None if it is absent or compacted."""

@@ -158,6 +158,8 @@ class WatchGroup:
                 version = changes.complete(key, version)
                 effort += (changes.values.reads - reads) * READ_EFFORT
                 fill_item(event.item, key, version)
+                if deletes and changes.is_expiry(revision):
+                    event.expired = True
                 old = changes.before(change) if has_previous else None
                 if old is not None:
                     fill_item(event.previous, key, old)
