@@ -239,3 +239,14 @@ async def test_nothing_is_lost_or_counted_twice_when_the_leader_dies(tmp_path: P
             assert await clients[0].counter(mode, mode=mode).get() == 12 * additions[mode]
         for kv in clients:
             await kv.close()
+
+
+async def test_counter_that_becomes_striped_keeps_its_value(kv):
+    atomic, striped = kv.counter("orders"), kv.counter("orders", mode="striped")
+    await atomic.set(100)
+    await striped.add()
+    assert await striped.get() == 101
+    await atomic.add()  # a process that still has the old mode
+    assert await striped.get() == 102
+    await striped.set(5)
+    assert await striped.get() == 5
