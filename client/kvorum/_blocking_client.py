@@ -12,7 +12,7 @@ from functools import partial
 from types import TracebackType
 from typing import Literal, Self
 
-from kvorum._blocking import Blocking, blocking, factory, iterating, plain
+from kvorum._blocking import Blocking, blocking, entering, factory, iterating, plain
 from kvorum._client import AsyncClient
 from kvorum._io.connector import Security
 from kvorum._io.loop_thread import LoopThread
@@ -153,7 +153,7 @@ class Client(Blocking[AsyncClient]):
     apply_revert = blocking(AsyncClient.apply_revert)
     count = blocking(AsyncClient.count)
     snapshot = blocking(AsyncClient.snapshot, BlockingSnapshot)
-    watch = plain(AsyncClient.watch, BlockingWatch)
+    watch = entering(AsyncClient.watch, BlockingWatch)
     view = factory(AsyncClient.view, BlockingView)
     backup = blocking(AsyncClient.backup)
     resume_writes = blocking(AsyncClient.resume_writes)

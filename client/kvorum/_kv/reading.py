@@ -332,9 +332,10 @@ class ReadMethods(ClientBase):
     ) -> Watch:
         """Watch a key or a range for changes. Without arguments, watch all keys.
 
-        The watch delivers each change once, in order within each partition. It starts when you
-        enter `async with` or first read from it. By default it skips the writes that were
-        acknowledged before then.
+        The watch delivers each change once, in order within each partition. A watch of
+        `Client` starts before this method returns. A watch of `AsyncClient` starts when you enter
+        `async with` or first read from it. By default it skips the writes that were acknowledged
+        before its start.
 
         Args:
             key: A single key to watch, instead of a range.

@@ -453,7 +453,8 @@ class Watch:
 class BlockingWatch(BlockingContext[Watch]):
     """Blocking version of `Watch`, with the same methods and properties.
 
-    Created by the methods of `Client` and its objects; do not construct it directly.
+    Created by the methods of `Client` and its objects; do not construct it directly. It has already
+    started when `watch` returns.
     """
 
     close = releasing(Watch.close)

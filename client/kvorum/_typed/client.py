@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import update_wrapper
 from typing import Any, Literal, SupportsIndex, cast
 
-from kvorum._blocking import Blocking, blocking, factory, iterating, plain
+from kvorum._blocking import Blocking, blocking, entering, factory, iterating, plain
 from kvorum._errors import InvalidRequest
 from kvorum._kv.fence import Holding
 from kvorum._kv.key_dict import KeyDict
@@ -440,7 +440,7 @@ class BlockingTypedClient[T](Blocking[TypedClient[T]]):
     update = blocking(TypedClient[T].update)
     scan = iterating(TypedClient[T].scan)
     snapshot = blocking(TypedClient[T].snapshot, BlockingTypedSnapshot)
-    watch = plain(TypedClient[T].watch, BlockingTypedWatch)
+    watch = entering(TypedClient[T].watch, BlockingTypedWatch)
     view = factory(TypedClient[T].view, BlockingTypedView)
     transaction = plain(TypedClient[T].transaction, BlockingTypedTransaction)
 

@@ -84,6 +84,7 @@ CLIENT_OBJECTS: dict[str, Callable[[Any], object]] = {
 async def test_client_object_pickling_raises_clear_error(name: str) -> None:
     async with AsyncClient("127.0.0.1:1") as asynchronous:
         with Client("127.0.0.1:1") as blocking:
-            for kv in (asynchronous, blocking):
+            # A blocking watch cannot be created without a cluster.
+            for kv in [asynchronous] if name == "watch" else [asynchronous, blocking]:
                 with pytest.raises(TypeError, match="create a client in each process"):
                     pickle.dumps(CLIENT_OBJECTS[name](kv))
