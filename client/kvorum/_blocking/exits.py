@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 from kvorum._blocking.wrappers import Blocking, Entry, releasing
 from kvorum._errors import ClientClosed
 from kvorum._exit_stacks import is_lookup_of_stack
-from kvorum._io.loop_thread import LoopThread
+from kvorum._io.loop_thread import LoopThread, Work
 from kvorum._io.process import INHERITED, current_process
 
 
@@ -174,7 +174,8 @@ class BlockingContext[C: AbstractAsyncContextManager[Any]](Blocking[C]):
 class Reopening[C: AbstractAsyncContextManager[Any]](BlockingContext[C]):
     """The base class of the twins of views (see `_recipes.view`).
 
-    In a forked child, an open view is entered again on first use.
+    A view that was never entered loads on first use. In a forked child, an open view is entered
+    again on first use.
     """
 
     @abstractmethod
@@ -185,7 +186,33 @@ class Reopening[C: AbstractAsyncContextManager[Any]](BlockingContext[C]):
     def _mark_closed(self) -> None:
         """Mark the view as closed, without I/O."""
 
+    @abstractmethod
+    def _is_new(self) -> bool:
+        """Return whether the view has never been loaded."""
+
+    @abstractmethod
+    def _load(self) -> None:
+        """Load the view without a `with` block."""
+
+    def _open_until_dropped(self, open_view: Work[None], close_view: Work[None]) -> None:
+        thread = self._thread
+        thread.run(open_view)
+        process, post, closing = thread.process, thread.post, thread.call(close_view)
+
+        def close() -> None:
+            if process == current_process():
+                post(closing.begin)
+
+        weakref.finalize(self, close).atexit = False
+
     def _state(self) -> Self:
+        holder = self._reopened()
+        if holder._is_new():
+            holder = self._activate()
+            holder._load()
+        return holder
+
+    def _reopened(self) -> Self:
         holder: Self = self if self._active is None else self._active
         process = current_process()
         if holder._thread.process == process or self._remake is None or not holder._is_open():
@@ -197,8 +224,16 @@ class Reopening[C: AbstractAsyncContextManager[Any]](BlockingContext[C]):
         return self._holder()
 
     def _local(self) -> Self:
-        self._state()  # enters the view again in a forked child
+        self._state()  # loads the view if necessary
         return super()._local()
+
+    def _activate(self) -> Self:
+        # This bypasses `_local`, because an interrupted `with` statement must undo its own load.
+        self._reopened()
+        local = super()._local()
+        if local is not self:
+            self._active = local
+        return local
 
     def _release_inherited(self) -> bool:
         is_inherited = self._thread.process != current_process()

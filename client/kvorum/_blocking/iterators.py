@@ -14,7 +14,7 @@ def iterating[A, **P, T](
 ) -> Method[A, P, Iterator[T]]:
     """Expose a method that returns an async iterator, as one that returns an ordinary iterator."""
     derived: Method[A, P, Iterator[T]] = derive(
-        method, lambda self, call: BlockingIterator(call(), self._thread)
+        method, lambda self, call: BlockingIterator(call(), self._thread, self)
     )
     return derived
 
@@ -26,7 +26,11 @@ class BlockingIterator[T](Iterator[T]):
     fetched one item at a time, because items fetched in advance could become outdated.
     """
 
-    def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:
+    def __init__(
+        self, original: AsyncIterator[T], thread: LoopThread, source: object = None
+    ) -> None:
+        self._source = source
+        """Keeps alive the twin that is iterated, because a view closes when it is dropped."""
         self._pending: dict[str, LoopCall[Iterable[T] | None]] = {}
         """Empty, or the pending request for the next page under the key "page".
 

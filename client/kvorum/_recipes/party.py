@@ -8,6 +8,8 @@ its TTL is only missing from the member list until it rejoins.
 """
 
 import asyncio
+import sys
+import warnings
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from types import TracebackType
@@ -39,7 +41,7 @@ class Presence:
     """A client's membership in a `Party` for the duration of an `async with` block.
 
     Created by `Party.join`; do not construct it directly. If the lease expires, the client rejoins
-    automatically.
+    automatically. A `Presence` that is discarded without being entered issues a `RuntimeWarning`.
     """
 
     def __init__(self, client: RecipeClient, prefix: bytes, value: bytes, ttl_ms: int) -> None:
@@ -47,11 +49,23 @@ class Presence:
         self._prefix = prefix
         self._value = value
         self._ttl_ms = ttl_ms
+        self._was_entered = False
         self._contender: Contender | None = None
         self._reentry = ReentryCheck(
             "this party membership is already in use; call join() for each 'async with'"
         )
         self._rejoin_task: asyncio.Task[None] | None = None
+
+    def __del__(self) -> None:
+        # A presence that is created before a fork may be entered only in the children.
+        is_for_child = sys.is_finalizing() or self._client.caller.connections.is_inherited
+        if not (self._was_entered or is_for_child):
+            warnings.warn(
+                "party.join() was called but never entered, so this client did not join; use "
+                "'with party.join(...):', or 'async with' for an AsyncClient",
+                RuntimeWarning,
+                stacklevel=2,
+            )
 
     def __repr__(self) -> str:
         return f"<Presence {self._value!r}>"
@@ -75,6 +89,7 @@ class Presence:
         return self._contender
 
     async def __aenter__(self) -> Self:
+        self._was_entered = True
         with self._reentry:
             self._contender = await self._enter()
         self._rejoin_task = start_task(self._rejoin())

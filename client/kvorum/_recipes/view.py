@@ -47,8 +47,9 @@ class View(KeyMapping[Item]):
     """A read-only mapping from keys to items that is kept in memory and up to date.
 
     Created by `AsyncClient.view`; do not construct it directly. Entering it with `async with` loads
-    the items. Leaving it stops the updates and keeps the items. A change is visible as soon as the
-    client receives it. The items of a very large txn may appear one by one.
+    the items; any use before that raises `InvalidRequest`. Leaving it stops the updates and keeps
+    the items. A change is visible as soon as the client receives it. The items of a very large txn
+    may appear one by one.
 
     An outage only delays the updates. Other errors stop them permanently: for example
     `PermissionDenied` if the user loses read permission, or `WrongCluster` after a restore. Every
@@ -71,6 +72,7 @@ class View(KeyMapping[Item]):
         self._watch = self._make_watch()
         self._items: dict[bytes, Item] = {}
         self._reentry = ReentryCheck("the view is already in use; create one for each 'async with'")
+        self._opening = asyncio.Lock()
         self._follower: asyncio.Task[None] | None = None
         self._error: KvorumError | None = None
         """The error that stopped the updates."""
@@ -83,9 +85,22 @@ class View(KeyMapping[Item]):
 
     async def __aenter__(self) -> Self:
         with self._reentry:
-            await self._load(self._staleness_ms_max)
-        self._follower = start_task(self._follow(), name="kvorum view")
+            await self._open()
         return self
+
+    async def _open(self) -> None:
+        """Load the items and start the updates. Idempotent."""
+        async with self._opening:
+            if self._follower is None:
+                await self._load(self._staleness_ms_max)
+                self._follower = start_task(self._follow(), name="kvorum view")
+
+    def _check_loaded(self) -> None:
+        if self._follower is None:
+            raise InvalidRequest(
+                "the view (a local cache of keys) has not been loaded; enter it with 'async with' "
+                "before you use it"
+            )
 
     async def __aexit__(
         self,
@@ -93,6 +108,9 @@ class View(KeyMapping[Item]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        await self._close()
+
+    async def _close(self) -> None:
         follower = self._follower
         assert follower is not None, "the view was entered"
         if self._caller.connections.is_inherited:
@@ -158,6 +176,7 @@ class View(KeyMapping[Item]):
     def _readable_items(self) -> dict[bytes, Item]:
         """Return the items. An open view raises after a fork, or if its updates have stopped."""
         if not self._is_closed:
+            self._check_loaded()
             self._caller.connections.check_process()
             if self._error is not None:
                 raise self._error.with_traceback(None)  # the traceback would grow with every access
@@ -192,6 +211,7 @@ class View(KeyMapping[Item]):
         While no node is reachable, the view keeps serving its cached items. The missing changes
         arrive when a node is reachable again.
         """
+        self._check_loaded()
         return self._watch.stale_for
 
     @property
@@ -225,6 +245,7 @@ class View(KeyMapping[Item]):
                 await config.wait_for()
                 assert config["config/color"].value == b"red"
         """
+        self._check_loaded()
         seconds = self._timeout if timeout is None else self._caller.seconds(timeout)
         try:
             async with asyncio.timeout(seconds):
@@ -284,6 +305,7 @@ class View(KeyMapping[Item]):
                     if b"config/color" in config:
                         break
         """
+        self._check_loaded()
         seen = -1
         while not self._is_closed:
             self._caller.connections.check_process()
@@ -313,6 +335,9 @@ class BlockingView(Reopening[View], KeyMapping[Item]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
 
+    Without a `with` block, the view loads on its first use. It is then updated until it is garbage
+    collected or its client is closed.
+
     The view can change while a thread reads it. `keys()`, `items()`, `values()` and `dict(view)`
     each return a consistent snapshot.
     """
@@ -328,6 +353,12 @@ class BlockingView(Reopening[View], KeyMapping[Item]):
 
     def _mark_closed(self) -> None:
         self._original._is_closed = True
+
+    def _is_new(self) -> bool:
+        return self._original._follower is None
+
+    def _load(self) -> None:
+        self._open_until_dropped(self._original._open, self._original._close)
 
     def __getitem__(self, key: Bytes) -> Item:
         return key.item if isinstance(key, KeyWithItem) else self._state()._original[key]

@@ -134,6 +134,12 @@ class BlockingTypedView[T](Reopening[TypedView[T]], KeyMapping[TypedItem[T]]):
     def _mark_closed(self) -> None:
         self._original._view._is_closed = True
 
+    def _is_new(self) -> bool:
+        return self._original._view._follower is None
+
+    def _load(self) -> None:
+        self._open_until_dropped(self._original._view._open, self._original._view._close)
+
     def __getitem__(self, key: Bytes) -> TypedItem[T]:
         # A key from `keys()` carries the item of that snapshot.
         if isinstance(key, KeyWithItem):
