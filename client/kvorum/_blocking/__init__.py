@@ -15,7 +15,7 @@ signals rely on "Signal safety" in docs/develop/design.md.
 """
 
 from kvorum._blocking.exits import BlockingContext, Reopening
-from kvorum._blocking.iterators import BlockingIterator, iterating
+from kvorum._blocking.iterators import BlockingIterator, UntilClosed, iterating
 from kvorum._blocking.wrappers import (
     Blocking,
     BlockingEvent,
@@ -38,6 +38,7 @@ __all__ = [
     "BlockingIterator",
     "Entry",
     "Reopening",
+    "UntilClosed",
     "acquiring",
     "asynchronous",
     "attribute",

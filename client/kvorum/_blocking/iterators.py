@@ -2,19 +2,21 @@
 
 import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import Concatenate, cast
+from typing import Any, Concatenate, cast
 
 from kvorum._blocking.wrappers import Method, derive
 from kvorum._core.scan import Paged
+from kvorum._errors import ClientClosed
 from kvorum._io.loop_thread import LoopCall, LoopThread
 
 
 def iterating[A, **P, T](
     method: Callable[Concatenate[A, P], AsyncIterator[T]],
+    kind: type[BlockingIterator[Any]] | None = None,
 ) -> Method[A, P, Iterator[T]]:
     """Expose a method that returns an async iterator, as one that returns an ordinary iterator."""
     derived: Method[A, P, Iterator[T]] = derive(
-        method, lambda self, call: BlockingIterator(call(), self._thread, self)
+        method, lambda self, call: (kind or BlockingIterator)(call(), self._thread, self)
     )
     return derived
 
@@ -80,6 +82,22 @@ class BlockingIterator[T](Iterator[T]):
         for pending in self._pending.values():
             if not pending.is_over:
                 self._thread.post(pending.abandon)
+
+
+class UntilClosed[T](BlockingIterator[T]):
+    """An endless iterator that ends without an error if it or its client is closed meanwhile."""
+
+    def __init__(self, original: AsyncIterator[T], thread: LoopThread, source: object) -> None:
+        super().__init__(original, thread, source)
+        thread.check_open()
+
+    def _fetch_page(self, exhausted: Iterator[T]) -> None:
+        try:
+            super()._fetch_page(exhausted)
+        except ClientClosed:
+            if self._thread.is_closed or self._original is None:
+                raise StopIteration from None
+            raise
 
 
 async def _next_page[T](iterator: AsyncIterator[T]) -> Iterable[T] | None:

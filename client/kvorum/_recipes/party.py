@@ -18,6 +18,7 @@ from typing import Self
 from kvorum._blocking import (
     Blocking,
     BlockingContext,
+    UntilClosed,
     attribute,
     blocking,
     factory,
@@ -179,7 +180,8 @@ class Party:
         """Iterate over the list of members as it changes.
 
         A client that is disconnected for longer than the cluster retains history may miss changes,
-        but then receives the current list.
+        but then receives the current list. Closing the client ends the iteration, also from another
+        thread or task.
 
         Yields:
             The current members, then the members after each join or leave.
@@ -192,10 +194,15 @@ class Party:
                     assert [member.value for member in members] == [b"10.0.0.1"]
                     break
         """
-        async with aclosing(mirrored(self._client, self._prefix)) as states:
-            async for state in states:
-                if not state.is_partial:
-                    yield _members(state)
+        state = None
+        try:
+            async with aclosing(mirrored(self._client, self._prefix)) as states:
+                async for state in states:
+                    if not state.is_partial:
+                        yield _members(state)
+        except ClientClosed:
+            if state is None or self._client.caller.connections.is_inherited:
+                raise
 
 
 def _members(state: Mirror) -> tuple[Participant, ...]:
@@ -219,4 +226,4 @@ class BlockingParty(Blocking[Party]):
 
     join = factory(Party.join, BlockingPresence)
     members = blocking(Party.members)
-    observe = iterating(Party.observe)
+    observe = iterating(Party.observe, UntilClosed)
