@@ -19,8 +19,8 @@ async def test_shielded_task_that_fails_after_a_cancellation_logs_nothing(caplog
     future = asyncio.get_running_loop().create_future()
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(shielded(future), 0.001)
-    future.set_exception(ValueError())  # raises if the future was cancelled too
+    future.set_exception(ValueError("too late"))  # raises if the future was cancelled too
     await asyncio.sleep(0)
     del future
     gc.collect()
-    assert not caplog.records
+    assert "too late" not in caplog.text

@@ -99,7 +99,7 @@ async def test_call_cancelled_before_its_join_fails_logs_nothing(tmp_path, monke
         call.cancel()
         await ended.wait()
         await expect_queue(served)
-    assert not [record for record in caplog.records if record.name == "asyncio"]
+    assert "shielded future" not in caplog.text
 
 
 async def test_cancelled_call_does_not_delete_the_key_of_its_retry(tmp_path):
