@@ -134,16 +134,16 @@ def test_revert_is_fenced(partitions, is_near, keys):
     run_client(program, partitions=partitions)
 
 
-def test_unfenced_and_holding_replace_the_default():
+def test_unfenced_removes_the_default_but_holding_does_not():
     async def program(kv):
         key, other = await tag_for(kv, False), kv.lock("other")
         await other.acquire()
         for name, write in WRITES.items():
             async with broken_block(kv):
                 before = await reset(kv, key)
-                await asyncio.wait_for(write(kv, key, holding=other), 5)
-                assert await state_of(kv, key) != before, name
-                before = await reset(kv, key)
+                with pytest.raises(LockLost):
+                    await asyncio.wait_for(write(kv, key, holding=other), 5)
+                assert await state_of(kv, key) == before, name
                 with unfenced():
                     await write(kv, key)
                 assert await state_of(kv, key) != before, name
@@ -166,8 +166,7 @@ def test_reads_and_coordination_work_in_a_lost_block():
                 await kv.restore_point()
             async with kv.election("e").campaign() as leadership:
                 await leadership.proclaim("value")
-            await kv.barrier("b").close()
-            await kv.barrier("b").open()
+            await kv.barrier("b").wait()
             done.append(await kv.queue("q").size())
         assert done == [1]
 

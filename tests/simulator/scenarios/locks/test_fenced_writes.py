@@ -18,6 +18,7 @@ from kvorum import (
     OutOfBounds,
     Put,
     TransactionAborted,
+    unfenced,
 )
 from kvorum._core.results import DECIDED, PREPARED, PUT
 from kvorum._io.transaction_ids import new_identity
@@ -103,8 +104,8 @@ def test_write_applies_only_while_held(is_near):
                 await write(kv, key, lock)
             assert (await kv.get(key)).value == b"1"
             assert lock.lost.is_set()
-            await kv.put(key, "not fenced")
             await lock.release()
+            await kv.put(key, "not fenced")
 
     run_client(program, namespace="shop")
 
@@ -474,8 +475,8 @@ def test_long_series_shares_transactions_and_does_not_keep_the_lock(ending):
         loop = asyncio.get_running_loop()
         async with process.client() as holder, process.client() as kv:
             key, lock = await key_for(kv, False), holder.lock("{l}")
-            await lock.acquire()
-
+            with unfenced():
+                await lock.acquire()
             fence = lock.fence
 
             async def duration(writes):
