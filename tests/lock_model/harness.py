@@ -155,8 +155,7 @@ class Harness:
 
     def is_fenced(self, caller):
         """Return whether the lock fences the writes without `holding` in the body of `caller`."""
-        is_fencing = caller.idiom in (*FENCING_IDIOMS, *ACQUIRE_IDIOMS) and not caller.is_disowned
-        return is_fencing and self.is_exclusive(caller.mode)
+        return caller.idiom in (*FENCING_IDIOMS, *ACQUIRE_IDIOMS) and self.is_exclusive(caller.mode)
 
     def add_job(self):
         """Keep exactly one job in the queue, so that its consumers take turns as at a lock."""

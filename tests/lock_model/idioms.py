@@ -10,6 +10,7 @@ import functools
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 
+from kvorum import unfenced
 from tests.lock_model.properties import is_owned, read_properties
 
 
@@ -94,7 +95,8 @@ class BlockingIdioms:
 
     def release_if_owned(self, lock, body):
         try:
-            lock.acquire(timeout=600)
+            with unfenced():  # a skipped release would leave the pool's thread fenced
+                lock.acquire(timeout=600)
             body(lock)
         finally:
             if is_owned(lock):
@@ -187,7 +189,8 @@ class AsyncIdioms:
 
     async def release_if_owned(self, lock, body):
         try:
-            await lock.acquire(timeout=600)
+            with unfenced():
+                await lock.acquire(timeout=600)
             await body(lock)
         finally:
             if is_owned(lock):
@@ -233,6 +236,6 @@ STATEMENT_IDIOMS = ("block", "target", "manager", "block_dependency", "decorator
 """The idioms whose hold only an exit ends. The others count as an `acquire()`."""
 FENCING_IDIOMS = ("block", "target", "manager", "stack", "decorator")
 """The idioms that enter the lock in the context of their body."""
-ACQUIRE_IDIOMS = ("explicit", "after_reading", "by_token", "all_of", "release_if_owned")
+ACQUIRE_IDIOMS = ("explicit", "after_reading", "by_token", "all_of")
 """The idioms that call `acquire()` in the context of their body."""
-IDIOMS = (*BLOCK_IDIOMS, *ACQUIRE_IDIOMS, "explicit_dependency")
+IDIOMS = (*BLOCK_IDIOMS, *ACQUIRE_IDIOMS, "release_if_owned", "explicit_dependency")

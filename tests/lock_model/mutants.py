@@ -251,7 +251,7 @@ MUTANTS = (
         "fence._cluster != caller.dispatcher.cluster_id",
         "False",
         Program,
-        1,
+        9,
         "a lock fences the writes to another cluster",
     ),
     Mutant(

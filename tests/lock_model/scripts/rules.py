@@ -155,6 +155,9 @@ class Rules:
         return [name for name, condition in conditions.items() if condition]
 
     def add(self, step, handle, hold):
+        for other in handle.holds:
+            if other.is_disowned and other.is_own(hold.caller):
+                other.fences = False
         self.holds.append(hold)
         handle.history.append(hold)
         hold.caller.context.scopes.append(hold)
@@ -267,7 +270,7 @@ def rejections(context):
     for scope in reversed(context.scopes):
         if scope is UNFENCED:
             break
-        if scope.is_disowned or not scope.fences:
+        if not scope.fences:
             continue
         if not scope.is_released:
             return results | {scope.grant.is_lost}

@@ -148,16 +148,20 @@ async def test_write_under_too_many_locks_names_the_remedy(kv, name):
     await kv.put(name, "")
 
 
-@pytest.mark.parametrize("end", ["release", "owned", "drop"])
+@pytest.mark.parametrize("end", ["release", "acquire again", "drop"])
 def test_lost_acquisition_fences_nothing_once_the_program_has_given_it_up(blocking, name, end):
     lock = blocking.lock(name)
     blocking.break_lock(name, lock.acquire())
     with pytest.raises(LockLost, match=r"to acquire a lock for other code"):
         blocking.put(name, "stale")
+    assert not lock.owned
+    with pytest.raises(LockLost):
+        blocking.put(name, "stale")
     if end == "release":
         lock.release()
-    elif end == "owned":
-        assert not lock.owned
+    elif end == "acquire again":
+        lock.acquire()
+        lock.release()
     else:
         del lock
         gc.collect()
