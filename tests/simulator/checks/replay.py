@@ -36,6 +36,7 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.rows import events
 from kvorum_server.kv.versions.large_values import with_value
 from kvorum_server.kv.versions.mvcc import fill_item
+from kvorum_server.kv.versions.timeline import author_of, trailer_of
 from kvorum_server.state_machine import MachineStatus
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
@@ -243,6 +244,8 @@ def all_events(engine: Engine, space: int) -> list[WatchEvent]:
             event = WatchEvent()
             current_key = table_prefix(space, Table.CURRENT) + escape(key)
             fill_item(event.item, key, with_value(engine, space, current_key, version))
+            author = author_of(trailer_of(row), event.item.mod_revision)
+            event.expired = not event.item.version and author is not None and author.expired
             before = present.pop(key, None)
             if before is not None:
                 event.previous.CopyFrom(before)

@@ -35,14 +35,16 @@ def check_watch_delivery(
                 missed = not watch_log.is_over and event.item.mod_revision < watch_log.since
                 require(not missed, f"{watch_log.wanted} never received {event}")
                 break
-            expected = event
+            expected = WatchEvent(item=event.item)
+            expected.expired = event.expired and watch_log.reports_expiry
             is_previous_compacted = (
                 watch_log.wanted.includes_compacted
                 and event.item.mod_revision <= compacted_revision
                 and not watch_log.events[received].HasField("previous")
             )
-            if not watch_log.wanted.previous or is_previous_compacted:
-                expected = WatchEvent(item=event.item)
+            has_previous = watch_log.wanted.previous and event.HasField("previous")
+            if has_previous and not is_previous_compacted:
+                expected.previous.CopyFrom(event.previous)
             require(
                 watch_log.events[received] == expected,
                 f"{watch_log.wanted}, event {received + 1}: "

@@ -29,7 +29,10 @@ class GrpcWatch:
     ) -> None:
         self._wanted = wanted
         self._group_of = group_of
-        self.logs = {group: WatchLog(wanted, start, since=start) for group, start in starts.items()}
+        self.logs = {
+            group: WatchLog(wanted, start, since=start, reports_expiry=False)
+            for group, start in starts.items()
+        }
         self.is_compacted = False
 
     def has_passed(self, revisions: Mapping[GroupId, int]) -> bool:
@@ -85,7 +88,7 @@ class GrpcWatch:
                 start > acknowledged[group],
                 f"a new watch starts at {start}, but {acknowledged[group]} was acknowledged before",
             )
-            self.logs[group] = WatchLog(self._wanted, start, since=start)
+            self.logs[group] = WatchLog(self._wanted, start, since=start, reports_expiry=False)
 
     def _record(self, changes: api.Changes) -> None:
         for change in changes.changes:

@@ -49,6 +49,8 @@ class WatchLog:
     """The number of events already received for the revision ``since``."""
     to_skip: int = 0
     is_over: bool = False
+    reports_expiry: bool = True
+    """Whether the watch's API marks the deletes of expired keys."""
 
     def resume(self, number: int) -> WatchCreate:
         """Return the request that resumes the watch on a new stream."""

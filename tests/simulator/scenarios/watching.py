@@ -193,7 +193,8 @@ def message_of(event: Event) -> WatchEvent:
             mod_revision=event.revision,
             version=event.version,
             lease=event.lease,
-        )
+        ),
+        expired=event.expired,
     )
     if event.previous is not None:
         received.previous.CopyFrom(
