@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvorum import InvalidRequest
 from kvorum_cli.calls import call_on_keys
 from kvorum_cli.commands.env_files import READERS, env_line
 from kvorum_cli.exits import Exit, Stop
@@ -23,6 +22,7 @@ from kvorum_cli.internals.keys import (
     REQUEST_BYTES_CEILING,
     Conflict,
     Fence,
+    InvalidRequest,
     KeyClient,
     get_with_ttl,
 )
