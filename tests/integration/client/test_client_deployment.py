@@ -500,7 +500,8 @@ def test_dropped_client_lives_while_it_holds_a_lock_or_is_in_use(cluster: Cluste
     before = usage()
     counter = client().counter("c")
     counter.add(1)
-    client().lock("forever", ttl=6).acquire()
+    with kvorum.unfenced():
+        client().lock("forever", ttl=6).acquire()
     gc.collect()
     with client() as kv:
         (lease,) = kv.leases()
