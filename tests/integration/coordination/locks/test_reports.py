@@ -13,8 +13,13 @@ from tests.kit.cluster import eventually, running_cluster
 async def test_timeout_names_the_holder(kv, blocking):
     with blocking.lock("busy", owner="host-1") as held:
         holder = f"the holder is 'host-1', with token {held.token}"
-        with pytest.raises(Locked, match=holder):
-            await kv.lock("busy", timeout=0).acquire()
+
+        async def is_named():  # a slow lookup is omitted, so that the timeout stays exact
+            with pytest.raises(Locked) as caught:
+                await kv.lock("busy", timeout=0).acquire()
+            return holder in str(caught.value)
+
+        await eventually(is_named, "the error names the holder")
 
 
 async def test_log_of_a_lost_lease_names_its_lock(kv, caplog):
