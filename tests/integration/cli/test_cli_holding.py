@@ -257,9 +257,9 @@ def test_every_thread_of_a_python_program_is_fenced(kvorum: Shell, kv: Client) -
 
     with inherited(kv.lock("job", ttl=60)):
         assert write("held") == ""
-    assert "unset KVORUM_FENCES" in write("late")
+    assert "unset KVORUM_FENCES" in write("released")
     with unfenced():
-        assert (bool(kv.get("held")), kv.get("late")) == (True, None)
+        assert (bool(kv.get("held")), kv.get("released")) == (True, None)
 
 
 @pytest.mark.parametrize(
