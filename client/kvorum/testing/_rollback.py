@@ -5,6 +5,7 @@ from contextlib import contextmanager, suppress
 
 from kvorum._blocking_client import Client
 from kvorum._errors import Compacted, LeaseNotFound
+from kvorum._kv.enclosing import dropping_acquisitions
 from kvorum._kv.timeline import Timeline
 from kvorum._operations import RESERVED, TO_THE_END, Delete, RecipeKey
 from kvorum._types import Item
@@ -35,7 +36,9 @@ class Rollbacks:
         items = self._current_items()
         leases = self._lease_ids()
         try:
-            yield
+            # The rollback revokes a lock that is still held, which must not reject later tests.
+            with dropping_acquisitions():
+                yield
         finally:
             self._restore(items, leases)
 
