@@ -44,6 +44,7 @@ def request_for(
                 value=value,
                 expected_value=expected if isinstance(expected, bytes) else None,
                 expected_revision=expected if isinstance(expected, int) else None,
+                keep_ttl=False,  # as the put of the txn that the model knows
                 request_id=request_id,
             )
         case Transaction():

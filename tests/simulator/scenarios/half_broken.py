@@ -11,7 +11,7 @@ import asyncio
 import itertools
 import random
 
-from kvorum import KvorumError
+from kvorum import KvorumError, unfenced
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.config.options import Config
 from tests.simulator.checks.checkers import require
@@ -151,8 +151,9 @@ class HalfBroken:
 
     async def _with_quorum(self, kv, process: Process) -> None:
         locks = [kv.lock(key, ttl=LOCK_TTL * self._unit) for key in self._keys]
-        for lock in locks:
-            await lock.acquire()
+        with unfenced():  # with fences, every write of a step would involve every partition
+            for lock in locks:
+                await lock.acquire()
         async with kv.watch(self._keys[0]) as watch:
             await asyncio.sleep(self._generator.uniform(0, 4) * self._unit)
             self._inject()
