@@ -4,7 +4,9 @@ The rows are:
 
     job, drain   add and finish jobs, or only finish them, relative to --baseline
     work         finish jobs with ``Queue.work``, relative to --baseline
-    groups       the same with 16 groups, relative to --baseline without groups
+    groups       the same with 16 groups, relative to --baseline
+    keyed        add and finish jobs with a key, relative to --baseline
+    clear        delete a backlog with ``Queue.clear``, relative to --baseline
     behind       work behind --keys jobs of a running group, relative to a tenth as many
     backlog      work behind --keys delayed and as many failed jobs, relative to an empty queue
     lookup       ``queue.job(id)`` behind --keys waiting jobs, relative to an empty queue
@@ -13,7 +15,6 @@ The rows are:
 
 import contextlib
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -21,7 +22,7 @@ from pathlib import Path
 from bench import ratios
 from bench.ratios import Comparison, Row, Run, Settings
 from bench.systems import baseline_packages, run_load, started_kvorum
-from kvorum import AsyncClient, Queue
+from kvorum import AsyncClient, Delete, Put, Queue
 from kvorum_proto.wire.queue_keys import digits_of
 
 ROWS = (
@@ -32,6 +33,9 @@ ROWS = (
     Row("work-1", "work", 1, "baseline"),
     Row("work-8", "work", 8, "baseline"),
     Row("groups-8", "groups", 8, "baseline"),
+    Row("keyed-1", "keyed", 1, "baseline"),
+    Row("keyed-8", "keyed", 8, "baseline"),
+    Row("clear-1", "clear", 1, "baseline"),
     Row("behind-1", "plain", 1, "shorter group"),
     Row("backlog-1", "plain", 1, "empty queue"),
     Row("backlog-8", "plain", 8, "empty queue"),
@@ -71,11 +75,7 @@ async def measure(
                 if old is None:
                     log(f"skipping {row.name}: it needs --baseline")
                     continue
-                old_row = replace(row, operation="work") if row.operation == "groups" else row
-                old_run = partial(
-                    run_load, "bench.queue_load", settings, old_row, old, old_row.operation
-                )
-                sides = partial(run, system, row.operation), old_run
+                sides = partial(run, system, row.operation), partial(run, old, row.operation)
             elif row.setup == "shorter group":
                 for name, jobs in (
                     ("{a}longer", settings.keys),
@@ -106,10 +106,12 @@ async def _fill(kv: AsyncClient, queue: Queue, jobs: int) -> None:
         return
     await queue.put_many(["delayed"] * jobs, delay=86_400)
     ids = await queue.put_many(["failed"] * jobs)
-    # Delivering each job would take minutes, so they are moved as a failing consumer moves them.
+    # Delivering each job would take minutes, so their keys are moved directly.
+    keys = queue._keys
     for first in range(0, jobs, FAILED_PER_TXN):
-        batch = map(digits_of, ids[first : first + FAILED_PER_TXN])
-        await kv.txn(then=[change for job in batch for change in queue._keys.fail(job, b"error")])
+        batch = list(map(digits_of, ids[first : first + FAILED_PER_TXN]))
+        deletes = [Delete(keys.job + job) for job in batch]
+        await kv.txn(then=[*deletes, *(Put(keys.failed + job, b"error") for job in batch)])
 
 
 async def _in_other_partition(kv: AsyncClient, tag: str) -> str:

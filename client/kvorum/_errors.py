@@ -292,6 +292,20 @@ class StaleToken(KvorumError):
     is_temporary = True
 
 
+class JobsFailed(KvorumError):
+    """A queue has only failed jobs left, and the jobs that they block.
+
+    Attributes:
+        failed: The number of failed jobs.
+        blocked: The number of jobs behind them.
+    """
+
+    def __init__(self, message: str, failed: int = 0, blocked: int = 0) -> None:
+        super().__init__(message)
+        self.failed = failed
+        self.blocked = blocked
+
+
 class Stopped(KvorumError):
     """The event `stop` of `Queue.take` is set. No job was taken."""
 

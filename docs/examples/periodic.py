@@ -1,7 +1,7 @@
 """Run a job once per period, however many replicas of this program are running.
 
-Every replica has a scheduler and a worker. Each scheduler tries to claim the period and enqueue its
-job in one transaction, which only the first one does. Any replica's worker then runs the job.
+Every replica has a scheduler and a worker. Each scheduler adds a job whose remembered key names the
+period, so only the first one has an effect. Any replica's worker then runs the job.
 
 Usage: python periodic.py [SECONDS]
 """
@@ -18,28 +18,22 @@ from kvorum import Client
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 CLOCK_ERROR_SECONDS = 3600
-"""A claim outlasts its period by this time, for replicas whose clocks are late."""
+"""A key is remembered for this time beyond its period, for replicas whose clocks are late."""
 
 
-def enqueue_once(kv, queue, period, period_seconds):
+def enqueue_once(queue, period, period_seconds):
     """Enqueue the job of the period with the number `period`, unless a replica has done so."""
-    key = f"cron/report/{period}"
-
-    def claim(t):
-        if t.get(key) is None:
-            t.put(key, "", ttl=period_seconds + CLOCK_ERROR_SECONDS)
-            t.enqueue(queue, str(period))
-
+    remember = period_seconds + CLOCK_ERROR_SECONDS
     # A long timeout outlasts a failover. If this replica fails anyway, another can still succeed.
-    kv.run_transaction(claim, timeout=60)
+    queue.put(str(period), key=str(period), remember=remember, timeout=60)
 
 
-def schedule(kv, queue, period_seconds):
+def schedule(queue, period_seconds):
     """Start and return a scheduler that enqueues a job at the start of each period."""
 
     def fire():
         # Rounding gives the same period if the scheduler fires slightly early or late.
-        enqueue_once(kv, queue, round(time.time() / period_seconds), period_seconds)
+        enqueue_once(queue, round(time.time() / period_seconds), period_seconds)
 
     scheduler = BackgroundScheduler(timezone=UTC)
     # With a common start date, all replicas fire at the same times.
@@ -71,9 +65,9 @@ def main(period_seconds):
     signal.signal(signal.SIGINT, request_stop)
     with Client() as kv:
         reports = kv.queue("reports", deliveries_max=10)
-        scheduler = schedule(kv, reports, period_seconds)
+        scheduler = schedule(reports, period_seconds)
         reports.work(report, stop=stop)
-        scheduler.shutdown(wait=False)  # closing the client ends a claim that waits out an outage
+        scheduler.shutdown(wait=False)  # closing the client ends a put that waits out an outage
 
 
 if __name__ == "__main__":

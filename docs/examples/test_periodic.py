@@ -13,7 +13,7 @@ def test_concurrent_replicas_enqueue_one_job_per_period(kvorum_client):
     reports = kvorum_client.queue("reports")
     with ThreadPoolExecutor(8) as replicas:
         periods = [1, 2] * 8
-        list(replicas.map(lambda n: periodic.enqueue_once(kvorum_client, reports, n, 60), periods))
+        list(replicas.map(lambda n: periodic.enqueue_once(reports, n, 60), periods))
     assert sorted(job.value for job in reports.jobs()) == [b"1", b"2"]
 
 

@@ -84,7 +84,7 @@ UNAUTHENTICATED: ErrorCode
 UNCERTAIN: ErrorCode
 
 class Submission(_message.Message):
-    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "within", "fences", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "adopt_limits", "add_jobs", "claim", "freeze", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas", "renew_tokens", "raise_limits", "record_archive")
+    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "within", "fences", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "adopt_limits", "add_jobs", "claim", "end_job", "change_jobs", "freeze", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas", "renew_tokens", "raise_limits", "record_archive")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_BELOW_FIELD_NUMBER: _ClassVar[int]
@@ -124,6 +124,8 @@ class Submission(_message.Message):
     ADOPT_LIMITS_FIELD_NUMBER: _ClassVar[int]
     ADD_JOBS_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
+    END_JOB_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_JOBS_FIELD_NUMBER: _ClassVar[int]
     FREEZE_FIELD_NUMBER: _ClassVar[int]
     SET_MEMBER_FIELD_NUMBER: _ClassVar[int]
     RAISE_LEVEL_FIELD_NUMBER: _ClassVar[int]
@@ -190,6 +192,8 @@ class Submission(_message.Message):
     adopt_limits: RaiseLimits
     add_jobs: AddJobs
     claim: Claim
+    end_job: EndJob
+    change_jobs: ChangeJobs
     freeze: Freeze
     set_member: SetMember
     raise_level: RaiseLevel
@@ -217,7 +221,7 @@ class Submission(_message.Message):
     renew_tokens: RenewTokens
     raise_limits: RaiseLimits
     record_archive: RecordArchive
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: _Optional[bool] = ..., may_reserve: _Optional[bool] = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., fences: _Optional[bytes] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., adopt_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., add_jobs: _Optional[_Union[AddJobs, _Mapping]] = ..., claim: _Optional[_Union[Claim, _Mapping]] = ..., freeze: _Optional[_Union[Freeze, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ..., raise_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., record_archive: _Optional[_Union[RecordArchive, _Mapping]] = ...) -> None: ...
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: _Optional[bool] = ..., may_reserve: _Optional[bool] = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., fences: _Optional[bytes] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., adopt_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., add_jobs: _Optional[_Union[AddJobs, _Mapping]] = ..., claim: _Optional[_Union[Claim, _Mapping]] = ..., end_job: _Optional[_Union[EndJob, _Mapping]] = ..., change_jobs: _Optional[_Union[ChangeJobs, _Mapping]] = ..., freeze: _Optional[_Union[Freeze, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ..., raise_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., record_archive: _Optional[_Union[RecordArchive, _Mapping]] = ...) -> None: ...
 
 class UserLimits(_message.Message):
     __slots__ = ("sessions_max", "leases_max", "is_administrator")
@@ -338,24 +342,48 @@ class Put(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., previous: _Optional[bool] = ..., ignore_value: _Optional[bool] = ..., ignore_lease: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., sequential: _Optional[bool] = ..., shares_suffix: _Optional[bool] = ..., job: _Optional[_Union[JobOptions, _Mapping]] = ...) -> None: ...
 
 class JobOptions(_message.Message):
-    __slots__ = ("group", "key", "delay_ms")
+    __slots__ = ("group", "key", "delay_ms", "remember_ms")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    REMEMBER_MS_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     key: bytes
     delay_ms: int
-    def __init__(self, group: _Optional[bytes] = ..., key: _Optional[bytes] = ..., delay_ms: _Optional[int] = ...) -> None: ...
+    remember_ms: int
+    def __init__(self, group: _Optional[bytes] = ..., key: _Optional[bytes] = ..., delay_ms: _Optional[int] = ..., remember_ms: _Optional[int] = ...) -> None: ...
+
+class StoredJob(_message.Message):
+    __slots__ = ("group", "key", "remember_ms", "due_ms", "follows", "reported_deliveries", "interruptions", "absorbed_deliveries")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REMEMBER_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_MS_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWS_FIELD_NUMBER: _ClassVar[int]
+    REPORTED_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    INTERRUPTIONS_FIELD_NUMBER: _ClassVar[int]
+    ABSORBED_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    key: bytes
+    remember_ms: int
+    due_ms: int
+    follows: int
+    reported_deliveries: int
+    interruptions: int
+    absorbed_deliveries: int
+    def __init__(self, group: _Optional[bytes] = ..., key: _Optional[bytes] = ..., remember_ms: _Optional[int] = ..., due_ms: _Optional[int] = ..., follows: _Optional[int] = ..., reported_deliveries: _Optional[int] = ..., interruptions: _Optional[int] = ..., absorbed_deliveries: _Optional[int] = ...) -> None: ...
 
 class AddJobs(_message.Message):
-    __slots__ = ("queue", "values", "options")
+    __slots__ = ("queue", "values", "options", "keys")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
     queue: bytes
     values: _containers.RepeatedScalarFieldContainer[bytes]
     options: JobOptions
-    def __init__(self, queue: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., options: _Optional[_Union[JobOptions, _Mapping]] = ...) -> None: ...
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, queue: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., options: _Optional[_Union[JobOptions, _Mapping]] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class AddJobsResult(_message.Message):
     __slots__ = ("jobs",)
@@ -364,62 +392,164 @@ class AddJobsResult(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Claim(_message.Message):
-    __slots__ = ("queue", "lease", "ttl_ms", "worker", "withdraws")
+    __slots__ = ("queue", "lease", "ttl_ms", "worker", "withdraws", "deliveries_max", "shares_process")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     WORKER_FIELD_NUMBER: _ClassVar[int]
     WITHDRAWS_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_MAX_FIELD_NUMBER: _ClassVar[int]
+    SHARES_PROCESS_FIELD_NUMBER: _ClassVar[int]
     queue: bytes
     lease: int
     ttl_ms: int
     worker: bytes
     withdraws: bool
-    def __init__(self, queue: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., worker: _Optional[bytes] = ..., withdraws: _Optional[bool] = ...) -> None: ...
+    deliveries_max: int
+    shares_process: bool
+    def __init__(self, queue: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., worker: _Optional[bytes] = ..., withdraws: _Optional[bool] = ..., deliveries_max: _Optional[int] = ..., shares_process: _Optional[bool] = ...) -> None: ...
 
 class ClaimResult(_message.Message):
-    __slots__ = ("job", "revision", "deliveries", "payload", "options", "time_us")
+    __slots__ = ("job", "revision", "deliveries", "payload", "options", "time_us", "key", "must_run_alone")
     JOB_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    MUST_RUN_ALONE_FIELD_NUMBER: _ClassVar[int]
     job: int
     revision: int
     deliveries: int
     payload: bytes
     options: JobOptions
     time_us: int
-    def __init__(self, job: _Optional[int] = ..., revision: _Optional[int] = ..., deliveries: _Optional[int] = ..., payload: _Optional[bytes] = ..., options: _Optional[_Union[JobOptions, _Mapping]] = ..., time_us: _Optional[int] = ...) -> None: ...
+    key: bytes
+    must_run_alone: bool
+    def __init__(self, job: _Optional[int] = ..., revision: _Optional[int] = ..., deliveries: _Optional[int] = ..., payload: _Optional[bytes] = ..., options: _Optional[_Union[JobOptions, _Mapping]] = ..., time_us: _Optional[int] = ..., key: _Optional[bytes] = ..., must_run_alone: _Optional[bool] = ...) -> None: ...
+
+class EndJob(_message.Message):
+    __slots__ = ("queue", "job", "lease", "outcome", "error", "delay_ms", "is_last")
+    class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        FINISHED: _ClassVar[EndJob.Outcome]
+        FAILED: _ClassVar[EndJob.Outcome]
+        INTERRUPTED: _ClassVar[EndJob.Outcome]
+    FINISHED: EndJob.Outcome
+    FAILED: EndJob.Outcome
+    INTERRUPTED: EndJob.Outcome
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_FIELD_NUMBER: _ClassVar[int]
+    queue: bytes
+    job: int
+    lease: int
+    outcome: EndJob.Outcome
+    error: bytes
+    delay_ms: int
+    is_last: bool
+    def __init__(self, queue: _Optional[bytes] = ..., job: _Optional[int] = ..., lease: _Optional[int] = ..., outcome: _Optional[_Union[EndJob.Outcome, str]] = ..., error: _Optional[bytes] = ..., delay_ms: _Optional[int] = ..., is_last: _Optional[bool] = ...) -> None: ...
+
+class EndJobResult(_message.Message):
+    __slots__ = ("was_held",)
+    WAS_HELD_FIELD_NUMBER: _ClassVar[int]
+    was_held: bool
+    def __init__(self, was_held: _Optional[bool] = ...) -> None: ...
+
+class ChangeJobs(_message.Message):
+    __slots__ = ("queue", "action", "state", "first", "last")
+    class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        REMOVE: _ClassVar[ChangeJobs.Action]
+        RETRY: _ClassVar[ChangeJobs.Action]
+    REMOVE: ChangeJobs.Action
+    RETRY: ChangeJobs.Action
+    class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        ANY: _ClassVar[ChangeJobs.State]
+        WAITING: _ClassVar[ChangeJobs.State]
+        RUNNING: _ClassVar[ChangeJobs.State]
+        DELAYED: _ClassVar[ChangeJobs.State]
+        BLOCKED: _ClassVar[ChangeJobs.State]
+        FAILED: _ClassVar[ChangeJobs.State]
+    ANY: ChangeJobs.State
+    WAITING: ChangeJobs.State
+    RUNNING: ChangeJobs.State
+    DELAYED: ChangeJobs.State
+    BLOCKED: ChangeJobs.State
+    FAILED: ChangeJobs.State
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    queue: bytes
+    action: ChangeJobs.Action
+    state: ChangeJobs.State
+    first: int
+    last: int
+    def __init__(self, queue: _Optional[bytes] = ..., action: _Optional[_Union[ChangeJobs.Action, str]] = ..., state: _Optional[_Union[ChangeJobs.State, str]] = ..., first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
+
+class ChangeJobsResult(_message.Message):
+    __slots__ = ("changed", "first", "last")
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    changed: int
+    first: int
+    last: int
+    def __init__(self, changed: _Optional[int] = ..., first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
 
 class AwaitJob(_message.Message):
-    __slots__ = ("queue", "wait_ms", "now_us", "count_only")
+    __slots__ = ("queue", "wait_ms", "now_us", "count_only", "until")
+    class Until(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        JOB: _ClassVar[AwaitJob.Until]
+        JOB_OR_END: _ClassVar[AwaitJob.Until]
+        END: _ClassVar[AwaitJob.Until]
+    JOB: AwaitJob.Until
+    JOB_OR_END: AwaitJob.Until
+    END: AwaitJob.Until
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
     COUNT_ONLY_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_FIELD_NUMBER: _ClassVar[int]
     queue: bytes
     wait_ms: int
     now_us: int
     count_only: bool
-    def __init__(self, queue: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., now_us: _Optional[int] = ..., count_only: _Optional[bool] = ...) -> None: ...
+    until: AwaitJob.Until
+    def __init__(self, queue: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., now_us: _Optional[int] = ..., count_only: _Optional[bool] = ..., until: _Optional[_Union[AwaitJob.Until, str]] = ...) -> None: ...
 
 class AwaitJobResult(_message.Message):
-    __slots__ = ("has_job", "waiters")
+    __slots__ = ("has_job", "waiters", "has_ended", "has_leftovers", "is_paused")
     HAS_JOB_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
+    HAS_ENDED_FIELD_NUMBER: _ClassVar[int]
+    HAS_LEFTOVERS_FIELD_NUMBER: _ClassVar[int]
+    IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
     has_job: bool
     waiters: int
-    def __init__(self, has_job: _Optional[bool] = ..., waiters: _Optional[int] = ...) -> None: ...
+    has_ended: bool
+    has_leftovers: bool
+    is_paused: bool
+    def __init__(self, has_job: _Optional[bool] = ..., waiters: _Optional[int] = ..., has_ended: _Optional[bool] = ..., has_leftovers: _Optional[bool] = ..., is_paused: _Optional[bool] = ...) -> None: ...
 
 class Delete(_message.Message):
-    __slots__ = ("key", "previous")
+    __slots__ = ("key", "previous", "finishes_job")
     KEY_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    FINISHES_JOB_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     previous: bool
-    def __init__(self, key: _Optional[bytes] = ..., previous: _Optional[bool] = ...) -> None: ...
+    finishes_job: bool
+    def __init__(self, key: _Optional[bytes] = ..., previous: _Optional[bool] = ..., finishes_job: _Optional[bool] = ...) -> None: ...
 
 class DeleteRange(_message.Message):
     __slots__ = ("key", "range_end", "previous", "atomic", "id")
@@ -1386,7 +1516,7 @@ class ChangePage(_message.Message):
     def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., leases: _Optional[_Mapping[int, bytes]] = ...) -> None: ...
 
 class Result(_message.Message):
-    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time", "changes", "backup_header", "add_jobs", "claim", "await_job", "freeze")
+    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time", "changes", "backup_header", "add_jobs", "claim", "await_job", "freeze", "end_job", "change_jobs")
     ERROR_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
@@ -1417,6 +1547,8 @@ class Result(_message.Message):
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     AWAIT_JOB_FIELD_NUMBER: _ClassVar[int]
     FREEZE_FIELD_NUMBER: _ClassVar[int]
+    END_JOB_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_JOBS_FIELD_NUMBER: _ClassVar[int]
     error: Error
     put: PutResult
     delete: DeleteResult
@@ -1447,7 +1579,9 @@ class Result(_message.Message):
     claim: ClaimResult
     await_job: AwaitJobResult
     freeze: FreezeResult
-    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ..., changes: _Optional[_Union[ChangesResult, _Mapping]] = ..., backup_header: _Optional[bytes] = ..., add_jobs: _Optional[_Union[AddJobsResult, _Mapping]] = ..., claim: _Optional[_Union[ClaimResult, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJobResult, _Mapping]] = ..., freeze: _Optional[_Union[FreezeResult, _Mapping]] = ...) -> None: ...
+    end_job: EndJobResult
+    change_jobs: ChangeJobsResult
+    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ..., changes: _Optional[_Union[ChangesResult, _Mapping]] = ..., backup_header: _Optional[bytes] = ..., add_jobs: _Optional[_Union[AddJobsResult, _Mapping]] = ..., claim: _Optional[_Union[ClaimResult, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJobResult, _Mapping]] = ..., freeze: _Optional[_Union[FreezeResult, _Mapping]] = ..., end_job: _Optional[_Union[EndJobResult, _Mapping]] = ..., change_jobs: _Optional[_Union[ChangeJobsResult, _Mapping]] = ...) -> None: ...
 
 class PutResult(_message.Message):
     __slots__ = ("revision", "previous", "key")

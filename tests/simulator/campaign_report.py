@@ -31,7 +31,7 @@ def scenario_of(seed: int) -> str:
     """Return the scenario for a campaign seed, or an empty string for the default workload.
 
     >>> [scenario_of(seed) for seed in (1, 5, 10)]
-    ['', 'counters', 'counting']
+    ['', 'batches', 'counters']
     """
     turn, rest = divmod(seed, SCENARIO_EVERY)
     return "" if rest else list(SCENARIOS)[turn % len(SCENARIOS)]

@@ -80,7 +80,7 @@ def test_report_lists_failures_and_undetected_mutants() -> None:
     assert "| fault: crash | 4 |" in text
     assert "Seed 5: Violation: a count is wrong" in text
     again = (
-        "`python -m tests.simulator --scenario counters --profile general_swarm --seed 5 --trace`"
+        "`python -m tests.simulator --scenario batches --profile general_swarm --seed 5 --trace`"
     )
     assert again in text
     assert "| forget_the_vote | A restarted node does not know" in text

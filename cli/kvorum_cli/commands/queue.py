@@ -16,7 +16,16 @@ from typing import get_args
 
 import click
 
-from kvorum import AsyncClient, DeadlineExceeded, Fence, Job, JobInfo, KvorumError, QueueCounts
+from kvorum import (
+    AsyncClient,
+    DeadlineExceeded,
+    Fence,
+    Job,
+    JobInfo,
+    JobsFailed,
+    KvorumError,
+    QueueCounts,
+)
 from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
@@ -71,6 +80,7 @@ def queue(context: click.Context) -> None:
     kvorum queue push pictures --file ./picture.png
     kvorum queue push mail 'reminder to: ada' --delay 1h
     kvorum queue push mail 'invoice 7' --group ada --key invoice-7
+    kvorum queue push imports a.csv --key a.csv --remember 30d
     """,
 )
 @click.argument("name")
@@ -78,7 +88,12 @@ def queue(context: click.Context) -> None:
 @click.option("--file", metavar="PATH", help="Read the job from a file, '-' for standard input.")
 @click.option("--delay", type=Seconds(zero=True), help="Deliver the job only after this time.")
 @click.option("--group", help="Run the jobs of this group one at a time, in order.")
-@click.option("--key", help="Add no job if one with this key has not started; print that one's ID.")
+@click.option("--key", help="Replace the waiting job with this key, and do not run beside another.")
+@click.option(
+    "--remember",
+    type=Seconds(),
+    help="Ignore later pushes with this --key and --remember for this time.",
+)
 @holding_option
 def push(
     name: str,
@@ -87,12 +102,16 @@ def push(
     delay: float | None,
     group: str | None,
     key: str | None,
+    remember: float | None,
     holding: list[Fence] | None,
 ) -> None:
     """Append a job to a queue and print its ID.
 
-    If VALUE is '-', it is read from standard input.
+    If VALUE is '-', it is read from standard input. If --remember has prevented the job, the
+    command succeeds, and the ID in its JSON output is 0.
     """
+    if remember is not None and key is None:
+        raise click.UsageError("--remember applies to a job's key; give --key too")
     content = read_value("VALUE", value, "--file", file)
     if content is None:
         raise click.UsageError(
@@ -105,6 +124,7 @@ def push(
             delay=delay or 0,
             group=None if group is None else name_of(group),
             key=None if key is None else name_of(key),
+            remember=remember,
             holding=holding,
         ),
         name,
@@ -112,7 +132,7 @@ def push(
     if settings().json:
         write_json({"job": job})
     else:
-        write_line(f"job {job}")
+        write_line(f"job {job}" if job else "no job added, because its key is remembered")
 
 
 @queue.command(
@@ -157,8 +177,8 @@ def pop(
 
     COMMAND receives the job ID in KVORUM_JOB, its group in KVORUM_JOB_GROUP, and the
     delivery count in KVORUM_DELIVERIES. A count above 1 means that an earlier attempt failed.
-    COMMAND runs as with 'kvorum lock', but a job without a group fences only the writes with
-    --holding.
+    COMMAND runs as with 'kvorum lock', but a job without a group or key fences only the writes
+    with --holding.
     """
     if not command:
         standard_output("a command")  # fail before the job is taken
@@ -278,6 +298,34 @@ def _report_pause(name: str, *, is_paused: bool) -> None:
         write_line(f"{'paused' if is_paused else 'resumed'} {as_typed(name)}")
 
 
+@queue.command(
+    cls=Command,
+    waits_for="the queue's end",
+    examples="kvorum queue wait imports --timeout 1h && ./publish.sh",
+)
+@click.argument("name")
+def wait(name: str) -> None:
+    """Wait until a queue has no jobs left.
+
+    Exits with 9 if only failed jobs and those behind them are left, and with 1 if jobs remain after
+    --timeout.
+    """
+
+    async def run(client: AsyncClient) -> None:
+        try:
+            await client.queue(name_of(name)).join(timeout=settings().timeout)
+        except DeadlineExceeded as error:
+            raise Stop(Exit.NOT_FOUND, str(error)) from None
+        except JobsFailed as error:
+            raise Stop(
+                Exit.INCOMPLETE,
+                f"{as_typed(name)} has ended with {counted(error.failed, 'failed job')} and "
+                f"{counted(error.blocked, 'blocked job')}; see 'kvorum queue list'",
+            ) from None
+
+    call(run, name)
+
+
 @queue.command(cls=Command, examples="kvorum queue size mail")
 @click.argument("name")
 def size(name: str) -> None:
@@ -317,7 +365,7 @@ def list_jobs(name: str | None, state: JobState | None, limit: int) -> None:
     WORKER shows where a job is running and for how long, or where and when it last failed. Without
     NAME, lists every queue that you may read, with the AGE of its oldest waiting, running or due
     job. '>' marks a lower bound, because the history has been compacted. A blocked job waits for
-    an earlier job of its group. A failed job halts its group until it is retried or removed.
+    an earlier job of its group or key. A failed job halts its group until it is retried or removed.
     """
     if name is not None:
         _list_jobs(name, state, limit)

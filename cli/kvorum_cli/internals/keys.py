@@ -31,7 +31,7 @@ __all__ = [
 
 
 def script_fence(held: kvorum.Lock | kvorum.Job) -> Fence:
-    """Return the fence of `held`, with the group of a job, which makes the job exclusive."""
+    """Return the fence of `held`, marked if it is a job that fences writes by default."""
     fence = held.fence
-    group = held.group if isinstance(held, kvorum.Job) else None
-    return Fence(fence._cluster, fence._key, fence._token, group or b"")
+    subject = held._subject if isinstance(held, kvorum.Job) else b""
+    return Fence(fence._cluster, fence._key, fence._token, subject)

@@ -36,18 +36,18 @@ class Fence:
         "_cluster",
         "_encoded",
         "_group",
-        "_job_group",
+        "_job_subject",
         "_key",
         "_lose",
         "_token",
     )
 
-    def __init__(self, cluster: bytes, key: bytes, token: int, job_group: bytes = b"") -> None:
+    def __init__(self, cluster: bytes, key: bytes, token: int, job_subject: bytes = b"") -> None:
         self._cluster = cluster
         self._key = bytes(key)
         self._token = token
-        self._job_group = job_group
-        """Set for the script of a grouped job, whose commands this fence covers by default."""
+        self._job_subject = job_subject
+        """Set for the script of a job with a group or key, which this fence covers by default."""
         self._encoded = b""
         self._group = 0
         """`_locate` sets these two. Encoded fences can be concatenated."""
@@ -56,13 +56,13 @@ class Fence:
 
     def __str__(self) -> str:
         text = f"{self._cluster.hex()}-{self._key.hex()}-{self._token}"
-        return f"{text}+{self._job_group.hex()}" if self._job_group else text
+        return f"{text}+{self._job_subject.hex()}" if self._job_subject else text
 
     def __repr__(self) -> str:
         return f"<Fence of {self._name}, token {self._token}>"
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Fence, (self._cluster, self._key, self._token, self._job_group)
+        return Fence, (self._cluster, self._key, self._token, self._job_subject)
 
     @classmethod
     def parse(cls, text: str) -> Self:

@@ -31,7 +31,7 @@ class _Inherited(Block):
     def __init__(self, fence: Fence, marker: list[str] | None) -> None:
         super().__init__()
         self._marker = marker
-        self.start(fence, no_loss, fence._job_group)  # only a node can detect the loss
+        self.start(fence, no_loss, fence._job_subject)  # only a node can detect the loss
 
     def was_released(self) -> bool:
         if self._marker is not None and self.state is not State.ENDED:
@@ -89,7 +89,7 @@ def _markers(text: str) -> dict[str, list[str]]:
 def is_exclusive(fence: Fence) -> bool:
     _, kind, _, holder = fence._key.split(b"\0")
     is_shared = kind in (b"queue", b"semaphore") or holder.startswith(b"read/")
-    return bool(fence._job_group) or not is_shared
+    return bool(fence._job_subject) or not is_shared
 
 
 def child_variables(fence: Fence, marker: str | None) -> dict[str, str]:

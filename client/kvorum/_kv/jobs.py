@@ -12,8 +12,6 @@ from kvorum._kv.fence import Fence
 class Completion:
     """The transactions that finish one delivery of a job."""
 
-    keys: tuple[bytes, ...]
-    """The job's keys, which a transaction deletes in this order."""
     transactions: int = 0
     """How many have committed or may commit. Unless this is 0, the exit of the job's `with` block
     does not delete the job.
@@ -24,7 +22,7 @@ class Completion:
     to the queue, even if the application has caught that error.
     """
     block: Block | None = None
-    """The default fence of a grouped job's block."""
+    """The default fence of the job's block, if it has one."""
 
     def set_state(self, state: State) -> None:
         """Make the block's other writes follow a commit, which releases the job."""

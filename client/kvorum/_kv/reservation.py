@@ -18,6 +18,7 @@ from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._operations import INT64_MAX
 from kvorum_proto.command_pb2 import Operation, Query, TransactionPart
+from kvorum_proto.wire.queue_keys import ordered_by_put
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES, WRITE_DELAY_MS_MAX
 from kvorum_proto.wire.txns import is_unbounded_increment
 
@@ -172,6 +173,8 @@ def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPar
                 keys.writes.add().increment.key = _key_of(write)
             else:
                 keys.writes.add().delete.key = _key_of(write)  # any exclusive write would do
+        for name in sorted({name for one in part.writes for name in ordered_by_put(one.put)}):
+            keys.writes.add().delete.key = name
         if keys.ByteSize():
             stripped[group] = keys
     return stripped

@@ -17,8 +17,9 @@ async def until_appended(
     """Wait until `groups` have applied the committed transaction `identity`.
 
     With `TransactionPart.shares_appends`, a group accepts other jobs for a queue while the
-    transaction is prepared. Without this wait, the application's next job could therefore overtake
-    those of the transaction. Errors are ignored, because the transaction has committed.
+    transaction is prepared, unless they have the same job group or key. This wait keeps the
+    application's next job from starting first. Errors are ignored, because the transaction has
+    committed, and jobs without a group have no strict order.
     """
     loop = asyncio.get_running_loop()
     for group in groups:

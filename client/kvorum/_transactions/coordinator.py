@@ -10,7 +10,7 @@ transaction. After that, only the primary knows the outcome. See `docs/reference
 
 import enum
 from collections import Counter
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import replace
 from typing import Literal
 
@@ -37,6 +37,7 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
+from kvorum_proto.wire.queue_keys import ordered_by_put
 from kvorum_proto.wire.transaction_ids import NUMBER_BYTES, text_of
 from kvorum_proto.wire.txns import is_unbounded_increment
 
@@ -77,8 +78,8 @@ def primary_of(
     """Choose the primary among the groups with writes. The primary does not prepare, and so locks
     no keys.
 
-    Prefer the group of the most contended increment, and then the one that saves the most read
-    locks. `contention` counts how often the increments of a key have met a lock.
+    Prefer the group of the most contended increment or job, and then the one that saves the most
+    read locks. `contention` counts how often each of `_hot_spots` has met a lock.
     """
     written = [group for group, part in parts.items() if part.writes]
     assert written, "a commit requires a write"
@@ -87,7 +88,7 @@ def primary_of(
         part = parts[group]
         locked = 0
         if contention:
-            locked = max(contention.get(write.increment.key, 0) for write in part.writes)
+            locked = max((contention.get(key, 0) for key in _hot_spots(part)), default=0)
         return locked, len(part.reads) + len(part.scans) + (group in fenced)
 
     return max(written, key=merit)
@@ -96,16 +97,22 @@ def primary_of(
 def record_contention(
     contention: Counter[bytes], parts: Mapping[int, TransactionPart], responses: Answers
 ) -> None:
-    """Count the bounded increments in the groups that have responded with `Locked`."""
+    """Count the `_hot_spots` in the groups that have responded with `Locked`."""
     for group, response in responses.items():
         if isinstance(response, Locked):
             if len(contention) >= CONTENDED_KEYS_MAX:
                 contention.clear()
-            contention.update(
-                write.increment.key
-                for write in parts[group].writes
-                if write.HasField("increment") and not is_unbounded_increment(write)
-            )
+            contention.update(_hot_spots(parts[group]))
+
+
+def _hot_spots(part: TransactionPart) -> Iterator[bytes]:
+    """Yield the keys and names that `part` locks exclusively if it prepares, although its writes
+    to them do not conflict in a primary.
+    """
+    for write in part.writes:
+        if write.HasField("increment") and not is_unbounded_increment(write):
+            yield write.increment.key
+        yield from ordered_by_put(write.put)
 
 
 class Phase(enum.Enum):

@@ -30,10 +30,9 @@ from kvorum._operations import (
     write_operation,
 )
 from kvorum._types import Duration, Item
-from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import JobOptions, TransactionPart
 from kvorum_proto.wire.bounds import out_of_bounds
-from kvorum_proto.wire.queue_keys import PAYLOAD
+from kvorum_proto.wire.queue_keys import job_put
 
 
 class NewJob(NamedTuple):
@@ -56,6 +55,11 @@ class ExpiringIncrement(Increment):
     """An increment that sets `ttl` if it creates the key."""
 
     ttl: Duration | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FinishJob(Delete):
+    """A delete of a job's claim, with which the node deletes the job."""
 
 
 type Write = Put | Delete | Increment
@@ -329,12 +333,13 @@ class Parts:
             write_operation(operation, write)
             if isinstance(write, KeepingPut):
                 operation.put.ignore_lease = True
+            elif isinstance(write, FinishJob):
+                operation.delete.finishes_job = True
             elif ttl := _first_ttl(write):
                 operation.increment.ttl_ms = as_ttl_ms(ttl)
         for queue, value, options in self.jobs:
             part = part_of(table.group_of(queue))
-            put = wire.Put(key=queue + PAYLOAD, value=value, sequential=True, job=options)
-            part.writes.add(put=put)
+            part.writes.add(put=job_put(queue, value, options))
             part.shares_appends = True
         return dict(sorted(parts.items()))
 

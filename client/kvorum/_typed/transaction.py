@@ -171,6 +171,7 @@ class TypedTransaction[T]:
         delay: Duration = 0,
         group: Bytes | None = None,
         key: Bytes | None = None,
+        remember: Duration | None = None,
     ) -> None:
         """Encode `value` now, and append it to `queue` when the transaction commits.
 
@@ -180,7 +181,7 @@ class TypedTransaction[T]:
                 t.enqueue(kv.queue("greetings"), {"to": "ada"})
         """
         self._transaction.enqueue(
-            queue, self._codec.encode(value), delay=delay, group=group, key=key
+            queue, self._codec.encode(value), delay=delay, group=group, key=key, remember=remember
         )
 
     def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:

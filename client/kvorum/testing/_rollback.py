@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from operator import attrgetter
 
 from kvorum._blocking_client import Client
 from kvorum._errors import Compacted, LeaseNotFound
@@ -47,13 +48,15 @@ class Rollbacks:
         found = self._current_items()
         # Unchanged keys usually share their item, and comparing identities is much faster.
         suspects = [item for key, item in items.items() if item is not found.get(key)]
-        for item in suspects:
+        # In key order, the `options/` of a job are restored after its state and deleted before its
+        # payload. The node's rules for groups would otherwise reject a write, or add new keys.
+        for item in sorted(suspects, key=attrgetter("key")):
             if item != found.get(item.key):
                 try:
                     kv.put(RecipeKey(item.key), item.value, lease=item.lease or None)
                 except LeaseNotFound:  # for example, the test has released a lock
                     kv.delete(RecipeKey(item.key))
-        deletes = [Delete(RecipeKey(key)) for key in found if key not in items]
+        deletes = [Delete(RecipeKey(key)) for key in sorted(found.keys() - items.keys())]
         for first in range(0, len(deletes), DELETES_PER_TXN):
             kv.txn(then=deletes[first : first + DELETES_PER_TXN])
         for lease in self._lease_ids() - leases:

@@ -8,22 +8,25 @@ later/<due>/<job>     Orders the delayed jobs by their due time.
 failed/<job>          The job has reached `deliveries_max`. Stores its last failure.
 payload/<job>         Stores the job's value.
 deliveries/<job>      Stores the job's delivery count.
-options/<job>         Stores the job's group and key as `JobOptions`, if it has either.
+options/<job>         Stores a `StoredJob`, if the job has a group or a key, or has returned.
 group/<size><g><job>  The job belongs to the group g.
 halted/<job>          The job has failed, and so halts its group.
 key/<k>               Stores the id of the last job with the key k.
+seen/<k>              The key k is remembered. Stores the id of its job, and has a TTL.
 paused                No job can be claimed.
 
 Each job has a payload and one *state key*: `line/job/`, `line_delayed/` or `failed/`. The salvage
 of a corrupt state can lose any key, so one key of a job does not imply that the others exist.
 
-A job behind the first of its group is *blocked*. It has the due time `NEVER` and no key under
-`later/`, so no claim reads it.
+A job is *blocked* behind the first of its group, or behind the running job with its key. It has the
+due time `NEVER` and no key under `later/`, so no claim reads it.
 
 Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
 """
 
 from typing import Final
+
+from kvorum_proto.command_pb2 import JobOptions, Put
 
 STEM: Final = b"\x00queue\x00"
 """The start of every queue's prefix, which ends with the next zero byte."""
@@ -41,12 +44,15 @@ OPTIONS: Final = b"options/"
 GROUP: Final = b"group/"
 HALTED: Final = b"halted/"
 KEY: Final = b"key/"
+SEEN: Final = b"seen/"
 PAUSED: Final = b"paused"
 
 NAME_BYTES_MAX: Final = 1024
 """The limit on the size of a job's group, and on that of its key."""
 ADDED_JOBS_MAX: Final = 256
 """The limit on the jobs of one `AddJobs` command."""
+CHANGED_JOBS_MAX: Final = 256
+"""The number of jobs that one `ChangeJobs` command examines."""
 
 
 def digits_of(number: int) -> bytes:
@@ -60,6 +66,27 @@ def queue_of(key: bytes) -> bytes:
     (b'\\x00queue\\x00{mail}\\x00', b'')
     """
     return key[: key.find(b"\x00", len(STEM)) + 1] if key.startswith(STEM) else b""
+
+
+def job_put(queue: bytes, value: bytes, options: JobOptions) -> Put:
+    """Return the write with which a transaction adds a job."""
+    return Put(key=queue + PAYLOAD, value=value, sequential=True, job=options)
+
+
+def ordered_by(queue: bytes, options: JobOptions) -> list[bytes]:
+    """Return a name for each of the group and the key in whose order a new job must stay."""
+    names = [members_of(queue, options.group)] if options.group else []
+    return [*names, queue + KEY + options.key] if options.key else names
+
+
+def ordered_by_put(put: Put) -> list[bytes]:
+    """Like `ordered_by`, for any put of a transaction."""
+    return ordered_by(queue_of(put.key), put.job) if put.sequential else []
+
+
+def later_key(due: bytes, job: bytes) -> bytes:
+    """Return the key under ``later/``, without the queue's prefix."""
+    return LATER + due + b"/" + job
 
 
 def members_of(queue: bytes, group: bytes) -> bytes:

@@ -231,8 +231,8 @@ def written(
         yield command.delete_range.key, command.delete_range.range_end
     elif arm == "txn":
         yield from _ranges_written_by(command.txn, result)
-    elif arm in ("add_jobs", "claim"):
-        yield getattr(command, arm).queue + (HELD if arm == "claim" else PAYLOAD), b""
+    elif arm in ("add_jobs", "claim", "end_job", "change_jobs"):
+        yield getattr(command, arm).queue + (PAYLOAD if arm == "add_jobs" else HELD), b""
     elif isinstance(command, Submission) and arm in ("prepare", "decide"):
         for operation in getattr(command, arm).part.writes:
             yield from written(operation)

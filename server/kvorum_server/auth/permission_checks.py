@@ -54,6 +54,11 @@ def authorize_command(
             return _write(permissions, submission.add_jobs.queue + PAYLOAD)
         case "claim":
             return _check_write(permissions, submission.claim.queue + HELD, b"", also_reads=True)
+        case "end_job":
+            return _check_write(permissions, submission.end_job.queue + HELD, b"", also_reads=True)
+        case "change_jobs":
+            held = submission.change_jobs.queue + HELD
+            return _check_write(permissions, held, b"", also_reads=True)
         case "prepare":
             return _check_part(permissions, submission.prepare.part)
         case "decide":

@@ -406,7 +406,7 @@ def _queue_metrics(survey: Survey) -> Iterator[Metric]:
     )
     ages = GaugeMetricFamily(
         "kvorum_queue_oldest_job_age_seconds",
-        "Time since the oldest waiting, running or due job became available; 0 if there is none.",
+        "The longest time for which a job has been waiting, running, due or blocked; 0 if none.",
         labels=("queue",),
     )
     paused = GaugeMetricFamily(

@@ -1,4 +1,4 @@
-"""Recomputes the keys that keep the groups of a queue in order, after a restore or a salvage.
+"""Recomputes which jobs of a queue are blocked, after a restore or a salvage.
 
 A restore to a time includes whole transactions, whose jobs were blocked or unblocked according to a
 later state. A salvage can lose any key. ``kvorum_proto.wire.queue_keys`` describes the keys.
@@ -10,11 +10,10 @@ from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.command_pb2 import JobOptions
+from kvorum_proto.command_pb2 import StoredJob
 from kvorum_proto.wire.backup_file import BackupItem
 from kvorum_proto.wire.queue_keys import (
     DELAYED,
-    DELIVERIES,
     DIGITS,
     FAILED,
     GROUP,
@@ -26,9 +25,12 @@ from kvorum_proto.wire.queue_keys import (
     OPTIONS,
     PAYLOAD,
     STEM,
+    digits_of,
+    later_key,
     members_of,
     queue_of,
 )
+from kvorum_server.kv.commands.queues.stored import is_id
 from kvorum_server.kv.rows import VERSION
 from kvorum_server.kv.versions.group_view import restored_items
 from kvorum_server.kv.versions.large_values import value_key, with_value
@@ -57,67 +59,83 @@ class QueueKeys(Protocol):
 
 
 def corrections(keys: QueueKeys) -> Changes:
-    """Return the changes after which exactly the oldest job of each group is not blocked.
+    """Return the changes after which a job is blocked exactly if its group or key requires that.
 
-    Memory grows only with the jobs that have a group or a key.
+    Memory grows only with the jobs that have options.
     """
     jobs = _options_by_job(keys)
     wanted: Changes = dict.fromkeys(
         key for kind in (OPTIONS, GROUP, HALTED, KEY) for key in keys.under(kind)
     )
-    later = {key[-DIGITS:]: key for key in keys.under(LATER) if key[-DIGITS:] in jobs}
+    wanted |= {key: None for key in keys.under(LATER) if key[-DIGITS:] in jobs}
+    followed = _link_keys(keys, jobs)
     groups: set[bytes] = set()
     for job, options in sorted(jobs.items()):
         wanted[OPTIONS + job] = options.SerializeToString()
-        if options.key and (keys.get(KEY + options.key) == job or _is_unstarted(keys, job)):
+        if options.key:
             wanted[KEY + options.key] = job
-        if not options.group:
-            continue
-        wanted[members_of(b"", options.group) + job] = b""
-        if options.group in groups:
-            wanted |= {LINE + job: None, FAILED + job: None, DELAYED + job: NEVER}
-            if job in later:
-                wanted[later[job]] = None
+        if options.group:
+            wanted[members_of(b"", options.group) + job] = b""
+        wanted |= {LINE + job: None, FAILED + job: None, DELAYED + job: None}
+        if options.follows or (options.group and options.group in groups):
+            wanted[DELAYED + job] = NEVER
+        elif job in followed:  # its next claim merges the two jobs
+            wanted[LINE + job] = b""
         else:
-            groups.add(options.group)
-            wanted |= _as_first(keys, job, is_delayed=job in later)
+            wanted |= _unblocked(keys, job, options)
+        groups.add(options.group)
     for key in keys.under(DELAYED):
         job = key[-DIGITS:]
         # Nothing would unblock such a job, and running it could break an order.
-        if keys.get(key) == NEVER and not (job in jobs and jobs[job].group):
+        if keys.get(key) == NEVER and job not in jobs:
             wanted |= {key: None, FAILED + job: GROUP_LOST}
     return {key: value for key, value in wanted.items() if keys.get(key) != value}
 
 
-def _options_by_job(keys: QueueKeys) -> dict[bytes, JobOptions]:
+def _options_by_job(keys: QueueKeys) -> dict[bytes, StoredJob]:
     """Return the options of the jobs with a payload. Two keys record each group and each key."""
-    jobs: dict[bytes, JobOptions] = {}
+    jobs: dict[bytes, StoredJob] = {}
     for key in keys.under(GROUP):
-        jobs[key[-DIGITS:]] = JobOptions(group=key[_GROUP_START:-DIGITS])
+        jobs[key[-DIGITS:]] = StoredJob(group=key[_GROUP_START:-DIGITS])
     for key in keys.under(KEY):
-        jobs.setdefault(keys.get(key) or b"", JobOptions()).key = key[len(KEY) :]
+        jobs.setdefault(keys.get(key) or b"", StoredJob()).key = key[len(KEY) :]
     for key in keys.under(OPTIONS):
         with suppress(DecodeError):  # any client with write permission can store other values
-            jobs[key[-DIGITS:]] = JobOptions.FromString(keys.get(key) or b"")
-    return {job: options for job, options in jobs.items() if PAYLOAD + job in keys}
+            jobs[key[-DIGITS:]] = StoredJob.FromString(keys.get(key) or b"")
+    return {job: options for job, options in jobs.items() if is_id(job) and PAYLOAD + job in keys}
 
 
-def _is_unstarted(keys: QueueKeys, job: bytes) -> bool:
-    return keys.get(DELIVERIES + job) in (None, b"0") and FAILED + job not in keys
+def _link_keys(keys: QueueKeys, jobs: dict[bytes, StoredJob]) -> set[bytes]:
+    """Make the last job of each key follow the one before it, and return the followed jobs."""
+    by_key: dict[bytes, list[bytes]] = {}
+    for job, options in sorted(jobs.items()):
+        if options.key:
+            by_key.setdefault(options.key, []).append(job)
+    followed = set()
+    for *earlier, last in by_key.values():
+        follows = digits_of(jobs[last].follows)
+        for job in (*earlier, last):
+            jobs[job].follows = 0
+        # The duplicates from below level 10 have no `due_ms`, and all of them run.
+        if earlier and (jobs[earlier[-1]].due_ms or earlier[-1] == follows):
+            jobs[last].follows = int(earlier[-1], 16)
+            followed.add(earlier[-1])
+    return followed
 
 
-def _as_first(keys: QueueKeys, job: bytes, *, is_delayed: bool) -> Changes:
-    if FAILED + job in keys:
-        return {HALTED + job: b""}
+def _unblocked(keys: QueueKeys, job: bytes, options: StoredJob) -> Changes:
+    """Return the keys of the one state of a `job` that nothing blocks."""
+    halted: Changes = {HALTED + job: b""} if options.group else {}
     delayed = keys.get(DELAYED + job)
-    if delayed == NEVER:
-        return {DELAYED + job: None, LINE + job: b""}
-    if is_delayed or LINE + job in keys:
-        return {}
-    if delayed is not None:  # without its key under `later/`, the delay would never end
-        return {LATER + delayed[:DIGITS] + b"/" + job: b""}
+    if LINE + job in keys or (delayed == NEVER and options.group):
+        return {LINE + job: b""}
+    if delayed == NEVER and not options.due_ms:
+        return {FAILED + job: GROUP_LOST}
+    if delayed is not None:
+        delayed = digits_of(options.due_ms) if delayed == NEVER else delayed
+        return {DELAYED + job: delayed, later_key(delayed[:DIGITS], job): b""}
     # The job may have failed. A halted group also shows in the metrics, unlike a stalled one.
-    return {FAILED + job: POSITION_LOST, HALTED + job: b""}
+    return {FAILED + job: keys.get(FAILED + job) or POSITION_LOST, **halted}
 
 
 def repair_queues(engine: Engine, space: int, revision: int) -> None:

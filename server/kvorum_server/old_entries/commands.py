@@ -2,7 +2,7 @@
 
 from kvorum_proto.command_pb2 import DeleteRange, Operation, Result, Submission, Txn
 from kvorum_server.kv.commands.operations import Operations
-from kvorum_server.kv.commands.queues import Queues
+from kvorum_server.kv.commands.queues.release_0_9 import RawWrites
 from kvorum_server.kv.commands.sweep import Sweep
 from kvorum_server.kv.commands.txn import Path, TxnExecution
 from kvorum_server.kv.versions.scan import Budget
@@ -32,7 +32,7 @@ class OldSweep(Sweep):
         return keys_left
 
 
-class OldQueues(Queues):
+class OldRawWrites(RawWrites):
     """Below level 9, the keys of a queue are written like any others, without the three rules."""
 
     def before_put(self, key: bytes) -> None:
@@ -47,8 +47,8 @@ class OldOperations(Operations):
 
     levels: Levels
 
-    def _new_queues(self) -> Queues:
-        return OldQueues(self._versions, self._leases, self._locks)
+    def _new_raw_writes(self) -> RawWrites:
+        return OldRawWrites(self._versions, self._leases)
 
     def _end_lease(self, identity: int, count: int, budget: Budget, *, whole: bool = False) -> int:
         if self.levels.entry < 7 and count <= budget.keys_left:

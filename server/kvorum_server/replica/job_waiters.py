@@ -2,24 +2,26 @@
 
 The leader *offers* each free or due job to the longest waiter of its queue, by responding to that
 query. An offer reserves nothing, so it needs no read index. If the job is still free after
-``OFFER_MS``, it is offered to the next waiter.
+``OFFER_MS``, it is offered to the next waiter of another connection, if there is one.
 
 A queue is checked only when its first waiter arrives, one of its keys changes, a due time comes, an
 offer expires, or a transaction ends after a lock has hidden a job.
 
-When its wait ends, a waiter becomes an ordinary linearizable query, so that a deposed leader cannot
-report an empty queue. All times are the node's monotonic milliseconds, except due times.
+When its wait or its queue ends, a waiter becomes an ordinary linearizable query, so that a deposed
+leader cannot report an empty queue. All times are the node's monotonic milliseconds, except due
+times.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvorum_proto.command_pb2 import AwaitJob, AwaitJobResult, Error, Query, Result
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.events import Queried
+from kvorum_server.kv.commands.queues.search import JobSearch
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
@@ -40,33 +42,46 @@ HAS_JOB: Final = Result(await_job=AwaitJobResult(has_job=True)).SerializeToStrin
 NO_JOB: Final = Result(await_job=AwaitJobResult()).SerializeToString()
 
 
+class Offer(NamedTuple):
+    expiry: int
+    connection: int
+
+
 class AwaitedQueue:
-    __slots__ = ("due_ms", "offers", "prefix", "waiters")
+    __slots__ = ("consumers", "due_ms", "joiners", "offers", "prefix")
 
     def __init__(self, prefix: bytes) -> None:
         self.prefix = prefix
-        self.waiters: OrderedDict[Waiter, None] = OrderedDict()
-        self.offers: dict[bytes, int] = {}
-        """When the offer of each job expires."""
+        self.consumers: OrderedDict[Waiter, None] = OrderedDict()
+        """The waiters for a job."""
+        self.joiners: dict[Waiter, None] = {}
+        """The waiters for the queue's end. A waiter may be in both."""
+        self.offers: dict[bytes, Offer] = {}
         self.due_ms = 0
         """The next due time in Unix milliseconds, or 0."""
-
-    def query(self) -> Query:
-        return Query(await_job=AwaitJob(queue=self.prefix))
 
 
 class Waiter:
     """Has no reference to its query, which would keep the client's whole frame in memory."""
 
-    __slots__ = ("connection", "identity", "queue", "request")
+    __slots__ = ("connection", "identity", "queue", "request", "until")
 
     def __init__(
-        self, connection: int, request: int, identity: Identity | None, queue: AwaitedQueue
+        self,
+        connection: int,
+        request: int,
+        identity: Identity | None,
+        queue: AwaitedQueue,
+        until: AwaitJob.Until,
     ) -> None:
         self.connection = connection
         self.request = request
         self.identity = identity
         self.queue = queue
+        self.until = until
+
+    def query(self) -> Query:
+        return Query(await_job=AwaitJob(queue=self.queue.prefix, until=self.until))
 
 
 class JobWaiters:
@@ -94,7 +109,7 @@ class JobWaiters:
 
     def count(self, queue: bytes) -> int:
         found = self.queues.get(queue)
-        return 0 if found is None else len(found.waiters)
+        return 0 if found is None else len(found.consumers)
 
     # --- Arrival and removal ---
 
@@ -114,14 +129,18 @@ class JobWaiters:
         queue = self.queues.get(prefix)
         if queue is None:
             queue = self.queues[prefix] = AwaitedQueue(prefix)
+        if not queue.consumers or query.until != AwaitJob.JOB:
             self._unchecked[queue] = None
         now = self._replica.now
         if not own:
             self._connections[connection] = own
             self._keep_alives[connection] = now + KEEP_ALIVE_MS
-        waiter = Waiter(connection, request, identity, queue)
+        waiter = Waiter(connection, request, identity, queue, query.until)
         own[waiter] = None
-        queue.waiters[waiter] = None
+        if query.until != AwaitJob.END:
+            queue.consumers[waiter] = None
+        if query.until != AwaitJob.JOB:
+            queue.joiners[waiter] = None
         self._count += 1
         self._new.append(waiter)
         wait_ms: int = min(query.wait_ms, WAIT_MS_MAX)
@@ -132,8 +151,9 @@ class JobWaiters:
 
     def _remove(self, waiter: Waiter) -> None:
         queue = waiter.queue
-        del queue.waiters[waiter]
-        if not queue.waiters:
+        queue.consumers.pop(waiter, None)
+        queue.joiners.pop(waiter, None)
+        if not (queue.consumers or queue.joiners):
             del self.queues[queue.prefix]
             self._unchecked.pop(queue, None)
             self._timed.pop(queue, None)
@@ -151,11 +171,15 @@ class JobWaiters:
             self._new.clear()
             partition = self._replica.partition
             if partition is not None:
-                partition.queues.stop_tracking()
+                partition.queues.search.stop_tracking()
 
     def _respond(self, waiter: Waiter, result: bytes, outbox: Outbox) -> None:
         self._remove(waiter)
         self._replica.reply(waiter.connection, [waiter.request], [result], outbox)
+
+    def _read(self, waiter: Waiter, outbox: Outbox) -> None:
+        self._remove(waiter)
+        self._reads.add(waiter.connection, waiter.request, waiter.query(), outbox.moment)
 
     def _all(self) -> list[Waiter]:
         return [waiter for own in self._connections.values() for waiter in own]
@@ -181,7 +205,7 @@ class JobWaiters:
         """Reject the waiters that the current accounts would not admit."""
         replica = self._replica
         for waiter in self._all():
-            query = waiter.queue.query()
+            query = waiter.query()
             ids = (waiter.request,)
             queried = Queried(waiter.connection, replica.group, ids, (query,), waiter.identity)
             found = authorizer_of(queried, replica)
@@ -202,12 +226,10 @@ class JobWaiters:
         while self._deadlines and self._deadlines[0][0] <= now:
             waiter = heappop(self._deadlines)[2]
             if _is_waiting(waiter):
-                self._remove(waiter)
-                query = waiter.queue.query()
-                self._reads.add(waiter.connection, waiter.request, query, outbox.moment)
+                self._read(waiter, outbox)
         nearest_ms = self._deadlines[0][0] - now if self._deadlines else TIMER_MS
         for queue in self._timed:
-            left_ms = min(queue.offers.values()) - now if queue.offers else TIMER_MS
+            left_ms = min(queue.offers.values()).expiry - now if queue.offers else TIMER_MS
             if queue.due_ms:
                 left_ms = min(left_ms, queue.due_ms - outbox.wall_us // 1000)
             if left_ms <= 0:
@@ -255,31 +277,51 @@ class JobWaiters:
                 self._replica.send_keep_alive(waiter.connection, outbox, [waiter.request])
 
     def _collect_changes(self, partition: KvMachine) -> None:
-        changed = partition.queues.take_changed()
+        changed = partition.queues.search.take_changed()
         for prefix in list(self.queues) if changed is None else changed:
             queue = self.queues.get(prefix)
             if queue is not None:
                 self._unchecked[queue] = None
-        releases = partition.queues.lock_releases
+        releases = partition.queues.search.lock_releases
         if releases != self._lock_releases:
             self._lock_releases = releases
             self._unchecked.update(self._locked)
             self._locked.clear()
 
     def _check(self, queue: AwaitedQueue, partition: KvMachine, outbox: Outbox) -> None:
+        search = partition.queues.search
+        if queue.joiners:
+            if search.has_ended(queue.prefix):
+                for waiter in list(queue.joiners):
+                    self._read(waiter, outbox)
+            elif search.may_get_job(queue.prefix):
+                self._locked[queue] = None
+        if queue.consumers:
+            self._offer_jobs(queue, search, outbox)
+        if not queue.consumers:
+            queue.offers = {}
+            self._timed.pop(queue, None)
+
+    def _offer_jobs(self, queue: AwaitedQueue, search: JobSearch, outbox: Outbox) -> None:
         now = self._replica.now
         wall_ms = outbox.wall_us // 1000
-        jobs_max = len(queue.offers) + len(queue.waiters)
-        found = partition.queues.available(queue.prefix, wall_ms, jobs_max)
-        offers: dict[bytes, int] = {}
+        found = search.available(queue.prefix, wall_ms, len(queue.offers) + len(queue.consumers))
+        earlier = [queue.offers[job] for job in found.jobs if job in queue.offers]
+        # The process behind an ignored offer may be frozen, and may have many other waiters.
+        for connection in dict.fromkeys(one.connection for one in earlier if one.expiry <= now):
+            for waiter in self._connections.get(connection, {}):
+                if waiter in queue.consumers:
+                    queue.consumers.move_to_end(waiter)
+        offers: dict[bytes, Offer] = {}
         for job in found.jobs:
-            expiry = queue.offers.get(job, 0)
-            if expiry <= now:
-                expiry = now + OFFER_MS
-                self._offer(next(iter(queue.waiters)), outbox)
-                if not queue.waiters:
+            offer = queue.offers.get(job)
+            if offer is None or offer.expiry <= now:
+                waiter = next(iter(queue.consumers))
+                offer = Offer(now + OFFER_MS, waiter.connection)
+                self._offer(waiter, outbox)
+                if not queue.consumers:
                     return
-            offers[job] = expiry
+            offers[job] = offer
         queue.offers, queue.due_ms = offers, found.next_due_ms
         if offers or queue.due_ms:
             self._timed[queue] = None
@@ -291,10 +333,10 @@ class JobWaiters:
 
     def _offer(self, waiter: Waiter, outbox: Outbox) -> None:
         # The wait is not latency, so the query counts as if it had just arrived.
-        query, moment = waiter.queue.query(), outbox.moment
+        query, moment = waiter.query(), outbox.moment
         outbox.served.count_query(self._replica.group, query, moment, moment, refused=False)
         self._respond(waiter, HAS_JOB, outbox)
 
 
 def _is_waiting(waiter: Waiter) -> bool:
-    return waiter in waiter.queue.waiters
+    return waiter in waiter.queue.consumers or waiter in waiter.queue.joiners

@@ -44,6 +44,7 @@ DATA_COMMANDS = (
     "queue pause jobs",
     "queue resume jobs",
     "queue clear jobs --yes",
+    "queue wait jobs",
     "lease grant 60",
     "bench put --seconds 0.1 --warm-up 0 --keys 10",
     "delete a",

@@ -48,6 +48,32 @@ def test_rollback_restores_keys_and_recipes(node):
         assert (jobs.size(), kv.get("leased").lease) == (1, lease)
 
 
+def test_rollback_restores_groups_and_forgets_job_keys(node):
+    with node.client(timeout=30) as kv:
+        files = kv.queue("files", deliveries_max=1)
+        files.put_many(["a", "b"], group="g", keys=["a", "b"])
+        before = list(files.jobs())
+        for _ in range(2):
+            with Rollbacks(kv).restoring():
+                assert files.put("c", key="c", remember=600)
+                files.work(lambda job: None, until_empty=True)
+            assert list(files.jobs()) == before
+        assert files.clear() == 2
+
+
+def test_rollback_restores_groups_and_leaves_no_job_of_the_test(node):
+    with node.client(timeout=30) as kv:
+        queue = kv.queue("groups")
+        for group in range(20):
+            queue.put_many(["a", "b"], group=f"of a fixture {group}")
+        before = [(job.id, job.state) for job in queue.jobs()]
+        with Rollbacks(kv).restoring():
+            queue.clear()
+            for group in range(20):
+                queue.put_many(["a", "b", "c", "d"], group=f"of the test {group}")
+        assert [(job.id, job.state) for job in queue.jobs()] == before
+
+
 def test_rollback_restores_keys_after_compactions_and_range_deletes():
     def stored():
         return {item.key: item.value for item in kv.scan()}

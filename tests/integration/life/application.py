@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 
 from kvorum import TLS, AsyncClient, KvorumError, LockLost
+from kvorum_proto.levels import JOB_COMMANDS_LEVEL
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, eventually
 
 LOCK = "leader"
@@ -101,7 +102,8 @@ class Application:
             assert set(done.values()) <= {b"1"}, f"a job ran twice: {done}"
             return all(b"{jobs}/done/%d" % job in done for job in range(1, progress.jobs + 1))
 
-        await eventually(jobs_are_done, f"the first {progress.jobs} jobs are done")
+        if await self._can_take_jobs():  # until then, the jobs must outlast every procedure
+            await eventually(jobs_are_done, f"the first {progress.jobs} jobs are done")
         await self._view.wait_for()
         assert int(self._view["data/reports"].value) >= progress.reports
         counts = {key for key in self._view if key.startswith(b"data/count/")}
@@ -115,6 +117,10 @@ class Application:
         for task in self._tasks:
             if task.done():
                 task.result()
+
+    async def _can_take_jobs(self) -> bool:
+        await self._kv.get("{jobs}/last")  # a changed level precedes the response
+        return self._kv._caller.dispatcher.directory.level >= JOB_COMMANDS_LEVEL
 
     async def _number(self, key: str) -> int:
         item = await self._kv.get(key)
@@ -157,6 +163,8 @@ class Application:
             transaction.increment(b"{jobs}/done/" + job.value)
             transaction.finish(job)
 
+        if not await self._can_take_jobs():
+            return
         queue = self._kv.queue("jobs", ttl=JOB_TTL)
         with suppress(TimeoutError, LockLost):
             while not self._is_stopping:  # there is a backlog after an outage

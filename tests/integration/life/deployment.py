@@ -53,6 +53,13 @@ async def roll_back_and_upgrade(site: Site) -> None:
     await site.resume()
 
 
+async def finish_upgrade(site: Site) -> None:
+    """Raise the feature level if no procedure has, so that the application's jobs run."""
+    if await site.level() < FEATURE_LEVEL:
+        await site.sh(f"kvorum cluster level {FEATURE_LEVEL}")
+        await site.application.check()
+
+
 async def _install(site: Site, modules: Path | None) -> None:
     for machine in site.machines:
         machine.modules = modules

@@ -49,6 +49,7 @@ async def live(directory: Path, seed: int, procedures: Sequence[str]) -> None:
             await site.restart_nodes()
             await site.application.check()
             await site.check_doctor()
+        await deployment.finish_upgrade(site)
         await site.application.stop()
         await site.sh("kvorum verify")
     except Exception as error:

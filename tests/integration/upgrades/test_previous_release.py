@@ -227,8 +227,6 @@ async def test_cluster_below_the_oldest_level_is_raised_by_its_first_upgraded_no
                 assert await kv.increment("added", 0) == added
                 queue = kv.queue("mail")
                 assert [int(job.value) async for job in queue.jobs()] == list(range(2 * added))
-                async with queue.take() as job:
-                    assert job.value == b"0"
                 assert (await kv.membership()).level == OLDEST_LEVEL
     finally:
         cluster.end()

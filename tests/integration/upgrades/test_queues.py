@@ -5,6 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from kvorum import InvalidRequest
 from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.support.released import (
     PREVIOUS,
@@ -167,3 +168,63 @@ print("done", flush=True)
         assert await after(f"queue.remove({ids[2]}); queue.remove({ids[0]})") == (4, "waiting", 0)
         assert await after("queue.clear()") == (0, 0)
         assert await keys_of(kv, queue) == []
+
+
+KEYED_PRODUCER = """
+import contextlib
+queue = kv.queue("index", retry_delay=0)
+queue.put("first", key="k")
+with contextlib.suppress(ZeroDivisionError), queue.take():
+    queue.put("duplicate", key="k")
+    1 / 0
+print("done", flush=True)
+"""
+
+
+async def test_new_client_needs_level_10_and_then_drains_old_duplicates(tmp_path):
+    old = await asyncio.to_thread(installed, PREVIOUS)
+    async with (
+        running_cluster(tmp_path, 1, options=["--initial-level", "9"]) as cluster,
+        cluster.client() as kv,
+    ):
+        with Program(cluster, KEYED_PRODUCER, modules=old) as program:
+            assert await program.line() == "done"
+        queue = kv.queue("index")
+        await queue.put("plain")
+        calls = drain(queue), queue.put("keyed", key="k"), queue.clear(), queue.join()
+        for error in await asyncio.gather(*calls, return_exceptions=True):
+            assert isinstance(error, InvalidRequest)
+            assert "kvorum cluster level 10" in str(error)
+        assert [job.deliveries async for job in queue.jobs()] == [1, 0, 0]
+        await raise_level(cluster, FEATURE_LEVEL)
+        assert await drain(queue) == ["first", "duplicate", "plain"]
+        assert await keys_of(kv, queue) == []
+
+
+async def test_old_worker_keeps_the_rules_of_keys(tmp_path):
+    old = await asyncio.to_thread(installed, PREVIOUS)
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        queue = kv.queue("index")
+
+        async def after(ending, options=""):
+            code = f"""
+import contextlib
+queue = kv.queue("index", {options})
+queue.put("first", key="k")
+with contextlib.suppress(ZeroDivisionError), queue.take() as job:
+    queue.put("replaced", key="k")
+    queue.put("next", key="k")
+    {ending}
+print("done", flush=True)
+"""
+            with Program(cluster, code, modules=old) as program:
+                assert await program.line() == "done"
+            jobs = [(job.text, job.state) async for job in queue.jobs()]
+            await drain(queue)
+            assert await keys_of(kv, queue) == []
+            return jobs
+
+        for ending in ("pass", "1 / 0", "kv.run_transaction(lambda t: t.finish(job))"):
+            assert await after(ending) == [("next", "waiting")], ending
+        assert await after("1 / 0", "deliveries_max=1") == [("next", "waiting")]
+        assert await after("queue.clear(); 1 / 0") == []

@@ -416,11 +416,28 @@ MUTANTS = (
     ),
     Mutant(cuts.read_past_shared_increment, "design: reads", profiles.slow_decisions, "accounts"),
     # Queues
-    Mutant(queues.merge_put_into_started_job, "design: queues", profiles.working_cluster, "groups"),
     Mutant(queues.claim_while_paused, "design: queues", profiles.working_cluster, "groups"),
-    Mutant(queues.forget_key_of_newer_job, "design: queues", profiles.working_cluster, "groups"),
     Mutant(queues.unblock_failed_job, "design: queues", profiles.working_cluster, "groups"),
     Mutant(queues.leave_grouped_job_unfenced, "design: queues", profiles.working_cluster, "groups"),
+    Mutant(
+        queues.merge_put_into_running_job, "design: queues", profiles.working_cluster, "job keys"
+    ),
+    Mutant(queues.drop_value_of_later_put, "design: queues", profiles.working_cluster, "job keys"),
+    Mutant(
+        queues.keep_follower_of_returned_job, "design: queues", profiles.working_cluster, "job keys"
+    ),
+    Mutant(
+        queues.forget_key_of_finished_job, "design: queues", profiles.working_cluster, "job keys"
+    ),
+    Mutant(
+        queues.end_batch_before_delayed_jobs, "design: queues", profiles.working_cluster, "batches"
+    ),
+    Mutant(
+        queues.run_crashing_job_beside_others, "design: queues", profiles.working_cluster, "batches"
+    ),
+    Mutant(
+        queues.leave_limited_job_unfenced, "design: queues", profiles.working_cluster, "batches"
+    ),
 )
 """All cluster mutants. References such as ``etcd#741`` are issues of other systems."""
 

@@ -1,4 +1,4 @@
-"""A queue scenario with groups, job keys and a pause.
+"""A queue scenario with groups and a pause.
 
 A job of a group appends itself to the group's log, with a read and a fenced write. The group
 `HALTED` starts with a job that always fails. A job's id and a delivery's token are revisions of the
@@ -7,7 +7,7 @@ queue's partition, so they show the order of puts, claims and pauses.
 
 import asyncio
 from collections import Counter, defaultdict
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import count
 
@@ -22,7 +22,6 @@ TTL = 1.0
 DELIVERIES_MAX = 3
 GROUPS = (b"a", b"a0", b"b")
 HALTED = b"halted"
-KEYS = (b"k", b"k0")
 POISON = b"poison"
 PROTOCOLS = ("2pc", "3pc")
 
@@ -31,17 +30,16 @@ LOGGER.addFilter(lambda record: repr(NAME) not in (record.args or ()))
 
 
 class Ordering:
-    """Each group runs in order and one job at a time, and every put is followed by a run."""
+    """Each group runs in order and one job at a time."""
 
     def __init__(self, run):
         self._run, self._generator = run, run.generator
         self._retry_delay = self._generator.choice((0, 0.05))
-        self._steps = count(1)
-        """Orders the events that the clients observe."""
-        self._options = {}
-        """The group and the key of each job that may have been added, by its value."""
+        self._values = count(1)
+        self._groups = {}
+        """The group of each job that may have been added, by its value."""
         self._added = defaultdict(list)
-        """The values of the acknowledged jobs without a key, by group."""
+        """The values of the acknowledged jobs, by group."""
         self._ahead = {}
         """The jobs that must complete before each job starts."""
         self._completed = set()
@@ -50,10 +48,6 @@ class Ordering:
         self._claims = []
         """The token, the job's id and the group of each delivery."""
         self._appended = []
-        self._key_puts, self._last_runs = Counter(), Counter()
-        """The step at which the last acknowledged put with a key, and the last run, have started.
-        Both are indexed by a job's id, or by its key if a transaction has added it.
-        """
         self._pauses = []
         """Ranges of revisions in which the queue was paused."""
         self._resumes_started = self._resumes_returned = 0
@@ -68,15 +62,13 @@ class Ordering:
         size = await queue.size()
         choice = self._generator.random()
         if choice < 0.08:
-            async with self._paused(queue, kv, process, self._generator.choice(KEYS)):
+            async with self._paused(queue, kv, process):
                 await asyncio.sleep(self._generator.expovariate(1 / 0.1))
         elif choice < 0.16:
             await self._repair(queue)
             await _check_states(kv, queue, process)
         elif choice < 0.22:
             await self._add_to_halted_group(kv, queue)
-        elif choice < 0.32:
-            await self._add_with_key(kv, queue)
         elif choice < 0.45 or size <= len(self._added[HALTED]):
             await self._add(kv, queue, self._generator.choice((None, *GROUPS, *GROUPS)))
         else:
@@ -84,9 +76,9 @@ class Ordering:
 
     # --- Producers ---
 
-    def _new_value(self, group, key=None):
-        value = b"%d" % next(self._steps)
-        self._options[value] = group, key
+    def _new_value(self, group):
+        value = b"%d" % next(self._values)
+        self._groups[value] = group
         return value
 
     async def _add(self, kv, queue, group):
@@ -109,43 +101,23 @@ class Ordering:
         if self._has_poison:
             await self._add(kv, queue, HALTED)
         else:
-            self._options[POISON] = HALTED, None
+            self._groups[POISON] = HALTED
             await queue.put(POISON, group=HALTED)
             self._has_poison = True
-
-    async def _add_with_key(self, kv, queue):
-        key, step = self._generator.choice(KEYS), next(self._steps)
-        group = self._generator.choice((None, key))
-        value = self._new_value(group, key)
-        if self._generator.random() < 0.3:
-            await self._enqueue(kv, queue, [value], group=group, key=key)
-            self._key_puts[key] = max(self._key_puts[key], step)
-        else:
-            await self._put_with_key(queue, value)
-
-    async def _put_with_key(self, queue, value):
-        (group, key), step = self._options[value], next(self._steps)
-        job = await queue.put(value, group=group, key=key)
-        self._key_puts[job] = max(self._key_puts[job], step)
-        return job
 
     # --- Operators ---
 
     @asynccontextmanager
-    async def _paused(self, queue, kv, process, key):
-        """Pause the queue. No job starts then, so two puts with `key` must get the same job."""
+    async def _paused(self, queue, kv, process):
         resumes = self._resumes_returned
         await queue.pause()
         before = await kv.get(queue._keys.paused)
         # A resume that has not returned may take effect at any time.
         process.require(before or self._resumes_started > resumes, "the pause had no effect")
-        ids = {await self._put_with_key(queue, self._new_value(None, key))}
         yield
-        ids.add(await self._put_with_key(queue, self._new_value(None, key)))
         end = await queue.put(self._new_value(None))
         after = await kv.get(queue._keys.paused)
         if before and after and before.create_revision == after.create_revision:
-            process.require(len(ids) == 1, f"the key {key} has the unstarted jobs {ids}")
             self._pauses.append(range(before.create_revision, end))
         await self._resume(queue)
 
@@ -155,13 +127,13 @@ class Ordering:
         self._resumes_returned += 1
 
     async def _repair(self, queue):
-        """Retry or remove a job in any state, but keep the poison and the jobs with a key."""
+        """Retry or remove a job in any state, but keep the poison."""
         jobs = [job async for job in queue.jobs(limit=20)]
         jobs = [job for job in jobs if job.value != POISON]
         if not jobs:
             return
         job = self._generator.choice([job for job in jobs if job.state == "failed"] or jobs)
-        if self._options[job.value][1] or self._generator.random() < 0.5:
+        if self._generator.random() < 0.5:
             await queue.retry(job.id)
         else:
             self._maybe_removed.add(job.value)
@@ -176,10 +148,8 @@ class Ordering:
         if generator.random() < 0.5:
             try:
                 timeout = generator.choice((0, 0.1, 1))
-                async with AsyncExitStack() as pause, queue.take(timeout=timeout) as job:
+                async with queue.take(timeout=timeout) as job:
                     self._observe(job, process.require)
-                    if job.key and generator.random() < 0.5:  # the job ends between the two puts
-                        await pause.enter_async_context(self._paused(queue, kv, process, job.key))
                     await self._handle(kv, process, job)
             except DeadlineExceeded as error:
                 if "no job arrived" not in str(error):
@@ -236,14 +206,12 @@ class Ordering:
 
     def _observe(self, job, require):
         value = job.value
-        options = job.group, job.key
-        require(self._options.get(value) == options, f"job {value} has the options {options}")
+        require(self._groups[value] == job.group, f"job {value} has the group {job.group}")
         is_halted = job.group == HALTED and value != POISON and self._has_poison
         require(not is_halted, f"job {value} started although its group is halted")
         skipped = self._ahead.get(value, set()) - self._completed - self._maybe_removed
         require(not skipped, f"job {value} started before the jobs {sorted(skipped)}")
         self._claims.append((job.token, job.id, job.group))
-        self._last_runs[job.id] = self._last_runs[job.key] = next(self._steps)
 
     async def _perform(self, kv, job, disturb, leave):
         """Run a job. Call `leave` before a transaction finishes it, which frees its group."""
@@ -295,7 +263,7 @@ class Ordering:
         while jobs := [
             job
             async for job in queue.jobs()
-            if self._options[job.value][0] != halted or job.state not in ("failed", "blocked")
+            if self._groups[job.value] != halted or job.state not in ("failed", "blocked")
         ]:
             for job in jobs:
                 if job.state in ("failed", "delayed"):  # a clock may have been wrong
@@ -319,15 +287,13 @@ class Ordering:
             last[group] = job
             is_paused = any(token in pause for pause in self._pauses)
             require(not is_paused, f"job {job} was claimed during a pause")
-        for job, step in self._key_puts.items():
-            require(self._last_runs[job] > step, f"no run followed a put of the job {job}")
         added = {value for values in self._added.values() for value in values}
         missing = added - self._completed - self._maybe_removed
         require(not missing, f"the jobs {sorted(missing)} were added but never completed")
 
     async def _check_logs(self, kv):
         entries = set()
-        for group in (*GROUPS, *KEYS, HALTED):
+        for group in (*GROUPS, HALTED):
             item = await kv.get(b"log/" + group)
             log = item.value.split() if item else []
             writes = [tuple(map(int, entry.split(b":"))) for entry in log]

@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
+from kvorum_proto.wire.queue_keys import SEEN
 from kvorum_server.config.options import Config
 from kvorum_server.kv.rows import DECIDED_ROW
 from kvorum_server.kv.versions.mvcc import lease_of
@@ -102,10 +103,10 @@ class ProcessCluster:
         self.wait(lambda: ", ".join(self.open_transactions()))
 
     def recipe_keys(self) -> list[bytes]:
-        """Return the recipe keys that are attached to a lease."""
+        """Return the recipe keys that are attached to a lease, except remembered job keys."""
         rows = [row for group in self.cluster.key_groups for row in self.rows(group, Table.CURRENT)]
         keys = [unescape(key) for key, version in rows if lease_of(version)]
-        return [key for key in keys if key.startswith(RECIPE_KEYS)]
+        return [key for key in keys if key.startswith(RECIPE_KEYS) and b"\x00" + SEEN not in key]
 
     def open_transactions(self) -> list[str]:
         """Return the transactions that hold locks or are not finished on all participants."""

@@ -1,7 +1,9 @@
 """All scenarios by name, for the command line, the tests and the campaign."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
+from tests.simulator.options import Options
 from tests.simulator.profiles import Profile, general_swarm
 from tests.simulator.scenarios import (
     abandoning,
@@ -18,11 +20,13 @@ from tests.simulator.scenarios.counting import Counting
 from tests.simulator.scenarios.electing import Electing
 from tests.simulator.scenarios.etcd_calls import EtcdCalls, options_for_etcd
 from tests.simulator.scenarios.fencing import Fencing, Pipeline
+from tests.simulator.scenarios.finishing import Finishing
 from tests.simulator.scenarios.gathering import Gathering
 from tests.simulator.scenarios.grpc_calls import GrpcCalls
 from tests.simulator.scenarios.listing import Listing
 from tests.simulator.scenarios.locking import Locking
 from tests.simulator.scenarios.meeting import Meeting
+from tests.simulator.scenarios.merging import Merging
 from tests.simulator.scenarios.ordering import Ordering
 from tests.simulator.scenarios.publishing import Publishing
 from tests.simulator.scenarios.reading import Reading
@@ -38,6 +42,7 @@ from tests.simulator.simulation import Report
 
 WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "accounts": Banking,
+    "batches": Finishing,
     "counters": Counters,
     "counting": Counting,
     "double barrier": Meeting,
@@ -46,6 +51,7 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "fencing": Fencing,
     "groups": Ordering,
     "grpc": GrpcCalls,
+    "job keys": Merging,
     "lists": Listing,
     "lock": Locking,
     "news": Publishing,
@@ -60,7 +66,16 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "shared locks": Sharing,
     "watching": Watching,
 }
+
+
+def at_highest_level(options: Options) -> Options:
+    """Start at the feature level that consumers of queues require."""
+    return replace(options, config=replace(options.config, initial_level=0))
+
+
+QUEUE_SCENARIOS = ("batches", "groups", "job keys", "pipeline", "queue", "retries")
 ADAPTERS: dict[str, Profile] = {
+    **dict.fromkeys(QUEUE_SCENARIOS, at_highest_level),
     "etcd": options_for_etcd,
 }
 UNDER_LOAD = {

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvorum import DeadlineExceeded, QueueCounts
-from kvorum._recipes.queues.failure import PAYLOAD_LOST, STATE_LOST
 from kvorum._recipes.queues.inspection import LISTED_PAGE_JOBS
+from kvorum_proto.wire.job_failure import PAYLOAD_LOST, STATE_LOST
 from kvorum_proto.wire.queue_keys import digits_of
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import consume, fail
@@ -32,7 +32,9 @@ async def lose(kv, queue, kind, job_id):
     """Delete the job's key under the prefix `kind` of `Keys`."""
     prefix = getattr(queue._keys, kind)
     (key,) = [key for key in await keys_under(kv, prefix) if key.endswith(digits_of(job_id))]
-    await kv.delete(prefix + key.removeprefix(prefix))
+    key = prefix + key.removeprefix(prefix)
+    # After the delete of a single payload, the node would delete the job's other keys.
+    await kv.delete_range(key, key + b"\0")
 
 
 async def job_without(kv, state, kind):

@@ -44,17 +44,29 @@ def test_restore_keeps_groups_keys_and_pause(partitions, tmp_path):
                 raise ZeroDivisionError
         await queue.put_many(["b1", "b2"], group=long)
         keyed = await queue.put("keyed", key="key")
+        files = site.kv.queue("files", ttl=RECIPE_TTL)
+        await files.put("done", key="done", remember=86_400)
+        await drain(files)
+        await files.put("old", key="running")
+        running = await files.take().__aenter__()
+        await files.put("new", key="running")
         await queue.pause()
         await asyncio.sleep(1)
         time_us = site.now_us
         await asyncio.sleep(1)
         await queue.clear()
+        await running.__aexit__(None, None, None)
         return time_us, keyed
 
     async def check(kv):
         queue = kv.queue("mail")
         assert await queue.counts() == QueueCounts(2, 0, 0, 1, 0, blocked=2, halted=1, paused=True)
-        assert await queue.put("again", key="key") == keyed
+        assert await queue.put("keyed", key="key") == keyed
+        files = kv.queue("files")
+        assert await files.put("done", key="done", remember=86_400) == 0
+        async with files.take(timeout=3 * RECIPE_TTL) as job:
+            assert job.value == b"new"
+        assert await files.size() == 0
         await queue.put("b3", group=long)
         await queue.retry()
         await queue.resume()

@@ -85,7 +85,9 @@ def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
     for field in message.DESCRIPTOR.fields:
         if field.full_name.endswith("RaiseLimits.limits"):  # a map without keys of the store
             continue
-        if field.full_name.endswith("JobOptions.key"):  # a name within a queue
+        if field.full_name.endswith(("JobOptions.key", "AddJobs.keys")):  # names within a queue
+            continue
+        if field.full_name.endswith("ClaimResult.key"):  # a recipe's name has the namespace
             continue
         if field.containing_oneof is not None and arm and field.name != arm:
             continue

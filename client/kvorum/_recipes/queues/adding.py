@@ -1,11 +1,12 @@
 """Add jobs to a queue, outside a transaction."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from kvorum._core.results import Decoder
 from kvorum._io.caller import Caller
 from kvorum._kv.fenced_write import Command, write_each, write_key
 from kvorum._kv.fencing import Fencing
+from kvorum._kv.new_jobs import require_keys_level
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, JobOptions
 from kvorum_proto.wire.queue_keys import ADDED_JOBS_MAX
@@ -24,24 +25,29 @@ async def add_jobs(
     options: JobOptions,
     fencing: Fencing | None,
     timeout: Duration | None,
+    keys: Sequence[bytes] = (),
 ) -> list[int]:
     """Add a job for each of `values` to the queue with the key prefix `queue`. Return the ids."""
     table, timeout = await caller.connect("put", timeout)
     group = table.group_of(queue)
+    if keys or options.key:
+        await require_keys_level(caller, queue, timeout)
 
-    def command_of(batch: list[bytes]) -> Command:
+    def command_of(batch: slice) -> Command:
         commands = CommandBatch()
         command = commands.submissions.add().add_jobs
         command.queue = queue
-        command.values.extend(batch)
+        command.values.extend(values[batch])
+        if keys:
+            command.keys.extend(keys[batch])
         command.options.CopyFrom(options)
         return group, commands
 
     if len(values) == 1:
-        return await write_key(caller, queue, command_of(values)[1], _ADDED, fencing, timeout)
+        return await write_key(caller, queue, command_of(slice(1))[1], _ADDED, fencing, timeout)
     ids: list[int] = []
     # One batch at a time, so that a retry cannot reorder the jobs.
-    for batch in _batches(values):
+    for batch in _batches(values, keys):
         (added,) = await write_each(
             caller, command_of, [batch], _ADDED, fencing, timeout, has_written=bool(ids)
         )
@@ -49,15 +55,13 @@ async def add_jobs(
     return ids
 
 
-def _batches(values: list[bytes]) -> Iterator[list[bytes]]:
-    batch: list[bytes] = []
-    size = 0
-    for value in values:
-        if batch and (len(batch) == ADDED_JOBS_MAX or size + len(value) > BATCH_BYTES_MAX):
-            yield batch
-            batch = []
-            size = 0
-        batch.append(value)
-        size += len(value)
-    if batch:
-        yield batch
+def _batches(values: list[bytes], keys: Sequence[bytes]) -> Iterator[slice]:
+    start = size = 0
+    for at, value in enumerate(values):
+        job_bytes = len(value) + (len(keys[at]) if keys else 0)
+        if at > start and (at - start == ADDED_JOBS_MAX or size + job_bytes > BATCH_BYTES_MAX):
+            yield slice(start, at)
+            start, size = at, 0
+        size += job_bytes
+    if values:
+        yield slice(start, len(values))

@@ -1,35 +1,40 @@
 """Start and end the deliveries of a queue's jobs.
 
-A consumer deletes or delays its job, or marks it as failed, in a txn that checks that the claim is
-still valid. Without such a txn, the claim is deleted with its lease. The job is then free again,
-ahead of newer jobs, and keeps its delivery count. That is the fallback for every error here, so a
-job is never lost.
+A consumer reports the outcome of a delivery with one command. Without that command, the claim is
+deleted with its lease. The job is then free again, ahead of newer jobs, and keeps its delivery
+count. That is the fallback for every error here, so a job is never lost.
 """
 
 import asyncio
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from traceback import format_exception_only
 
-from kvorum._core.results import TXN
-from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, UnknownOutcome
+from kvorum._core.results import Decoder
+from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError
 from kvorum._interrupts import is_from_signal_handler
 from kvorum._io.tracing import traced
-from kvorum._operations import Delete, Increment, Operation, as_timeout, write_operation
+from kvorum._kv.levels import require_level
+from kvorum._operations import RecipeKey, as_timeout
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.queues.claims import Claims, NextClaim, Taken, Wait, raise_if_stopped
-from kvorum._recipes.queues.failure import PAYLOAD_LOST, encode_failure, text_of
-from kvorum._recipes.queues.keys import Keys
-from kvorum._recipes.stop import Stop
+from kvorum._recipes.queues.claims import Claims, Consumer, NextClaim, Taken
+from kvorum._recipes.queues.waiting import Wait, raise_if_stopped
 from kvorum._types import Duration
-from kvorum_proto.command_pb2 import CommandBatch
+from kvorum_proto.command_pb2 import AwaitJob, CommandBatch, EndJob
+from kvorum_proto.levels import JOB_COMMANDS_LEVEL
 from kvorum_proto.runtime.backoff import backoff
+from kvorum_proto.wire.job_failure import RECORD_BYTES_MAX
 
 PAUSE_MS_MAX = 600_000
 """The pause between deliveries doubles up to this value, unless `retry_delay` is longer."""
 JITTER_SHARE = 0.25
 """The largest random addition to a pause, as a fraction of that pause."""
-UNFINISHED = "the job has used its deliveries; its last consumer may have crashed"
+CLOSED = "the client was closed during the job"
+
+_ENDED: Decoder[bool] = Decoder(
+    "end_job", lambda result: result.end_job.was_held, request="acknowledgement"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +43,9 @@ class RetryPolicy:
 
     delay_ms: int = 0
     deliveries_max: int = 0
+
+    def is_last(self, deliveries: int) -> bool:
+        return 0 < self.deliveries_max <= deliveries
 
     def pause_ms(self, deliveries: int) -> int:
         """Return the pause after a job has failed in its delivery number `deliveries`.
@@ -48,7 +56,7 @@ class RetryPolicy:
         return int(backoff(deliveries - 1, self.delay_ms, max(self.delay_ms, PAUSE_MS_MAX)))
 
 
-@traced("queue.", "client.caller", finish="queue.acknowledge", take=None, give_back=None)
+@traced("queue.", "client.caller", finish="queue.acknowledge", take=None, join=None, give_back=None)
 class Deliveries:
     """The deliveries of one `Queue` object, with its options."""
 
@@ -56,7 +64,7 @@ class Deliveries:
         self,
         client: RecipeClient,
         name: str,
-        keys: Keys,
+        prefix: RecipeKey,
         ttl_ms: int,
         policy: RetryPolicy,
         *,
@@ -64,10 +72,10 @@ class Deliveries:
     ) -> None:
         self.client = client
         self.name = name
-        self.keys = keys
+        self.prefix = prefix
         self.policy = policy
         self.cancel_on_loss = cancel_on_loss
-        self.claims = Claims(client, keys, ttl_ms)
+        self.claims = Claims(client, prefix, ttl_ms, policy.deliveries_max)
 
     def check_client(self, caller: object) -> None:
         if caller is not self.client.caller:
@@ -76,56 +84,48 @@ class Deliveries:
                 "transaction's client"
             )
 
+    async def _start_wait(
+        self, action: str, timeout: Duration | None, until: AwaitJob.Until
+    ) -> Wait:
+        seconds = None if timeout is None else as_timeout(timeout)
+        wait = Wait(self.client, self.name, self.prefix, seconds, until)
+        try:
+            await require_level(self.client.caller, JOB_COMMANDS_LEVEL, action, self.prefix, None)
+        except DeadlineExceeded as error:
+            raise wait.unavailable(error) from error
+        return wait
+
+    async def join(self, timeout: Duration | None) -> None:
+        """Implement `Queue.join`."""
+        wait = await self._start_wait("waiting for a queue", timeout, AwaitJob.END)
+        result = await wait.check()
+        if not result.has_ended:
+            wait.begin()
+            result = await wait.complete()
+        await wait.check_leftovers(result)
+
     async def take(
-        self, timeout: Duration | None, stop: Stop | None, next_claim: NextClaim | None
+        self, timeout: Duration | None, consumer: Consumer, next_claim: NextClaim | None
     ) -> Taken:
-        """Wait for a job that has its payload and a delivery left, and claim it."""
-        wait = Wait(self.name, None if timeout is None else as_timeout(timeout), stop)
+        """Wait for a job, and claim it."""
+        until = AwaitJob.JOB_OR_END if consumer.until_empty else AwaitJob.JOB
+        wait = None
         while True:
             taken = None if next_claim is None else await next_claim.take()
             if taken is None:
-                raise_if_stopped(stop)
-                taken = await self.claims.next(wait)
-            is_stopped = stop is not None and stop.is_set()
-            if is_stopped or not taken.contender.is_held:
-                self.claims.withdraw(taken)
-                continue
-            # A consumer that crashes cannot apply `deliveries_max`, so the next claim checks the
-            # limit too.
-            is_exhausted = 0 < self.policy.deliveries_max < taken.claim.deliveries
-            if taken.claim.HasField("payload") and not is_exhausted:
+                raise_if_stopped(consumer.stop)
+                wait = wait or await self._start_wait("taking a job", timeout, until)
+                taken = await self.claims.next(consumer, wait)
+            if taken.contender.is_held and not consumer.is_stopped:
+                taken.contender.kept_lease.before_close = partial(self._interrupt, taken, CLOSED)
                 return taken
-            await self._give_up(taken)
-
-    async def _give_up(self, taken: Taken) -> None:
-        """Mark a job as failed, because its payload is lost or it exceeds `deliveries_max`."""
-        caller = self.client.caller
-        taken.contender.kept_lease.before_close = None
-        uncount = Increment(self.keys.deliveries + taken.job, -1)
-        try:
-            if taken.claim.HasField("payload"):
-                # The job has failed in another worker, whose name was deleted with its claim.
-                failure = encode_failure(UNFINISHED, None, self._leader_time_ms(taken))
-            else:
-                # This record has no time, because the time of the loss is unknown.
-                failure = PAYLOAD_LOST.encode()
-                caller.environment.log.warning(
-                    "job %d of the queue %s has lost its payload, and is marked as failed",
-                    int(taken.job, 16),
-                    self.name,
-                )
-            await self._end(taken, [*self.keys.fail(taken.job, failure), uncount])
-        except DeadlineExceeded, UnknownOutcome:
-            pass  # the next claim tries again, and reports an outage as `Unavailable`
-        finally:
-            taken.contender.abandon()
+            self.claims.withdraw(taken)
 
     async def finish(self, taken: Taken) -> bool:
         """Delete a completed job. Return False, and delete nothing, if its claim has been lost."""
-        *stored, _claim = taken.completion.keys  # the claim is deleted with its lease
         # Keep trying while the lease lasts, because a failure causes another delivery.
         seconds = max(taken.contender.remaining, self.client.caller.seconds(None))
-        return await self._end(taken, [Delete(key) for key in stored], seconds)
+        return await self._end(taken, self._command(taken), seconds)
 
     async def give_back(self, taken: Taken, error: BaseException) -> None:
         """Apply the policy to a job whose delivery has ended with `error`."""
@@ -134,49 +134,50 @@ class Deliveries:
         taken.contender.kept_lease.before_close = None
         # The caller is about to raise `error`, which a failure here must not replace.
         with suppress(KvorumError):
-            if _is_cancellation(error):
-                response = self.claims.uncount(taken)
-                if response is None:
-                    return
-                await asyncio.wait([response])  # a second cancellation does not cancel the txn
-                if response.result().succeeded:
-                    return
-            if changes := self._after(taken, error):
-                await self._end(taken, changes)
+            if not _is_cancellation(error):
+                await self._end(taken, self._failure(taken, EndJob.FAILED, _text_of(error)))
+            elif response := self._interrupt(taken, _text_of(error)):
+                await asyncio.wait([response])  # a second cancellation does not cancel the command
+                if response.result():
+                    self.client.leases.forget(taken.contender.kept_lease)
 
-    def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
-        """Return the changes to a job after `error`; none if the job just becomes free."""
-        policy = self.policy
-        is_last = 0 < policy.deliveries_max <= taken.claim.deliveries
-        if not (is_last or policy.delay_ms):
-            return []
-        environment = self.client.caller.environment
-        now_ms = self._leader_time_ms(taken)
-        failure = encode_failure(text_of(error), environment.process(), now_ms)
-        if is_last:
-            return self.keys.fail(taken.job, failure)
-        jitter = 1 + JITTER_SHARE * environment.randomness.random()
-        pause_ms = round(policy.pause_ms(taken.claim.deliveries) * jitter)
-        return self.keys.delay(taken.job, now_ms + pause_ms, failure)
+    def _interrupt(self, taken: Taken, error: str) -> asyncio.Future[bool] | None:
+        """Free a job in the background. Return the command's future, or None if it is not sent."""
+        caller = self.client.caller
+        table = caller.dispatcher.table
+        if table is None:  # the client was closed or forked
+            return None
+        (command,) = self._failure(taken, EndJob.INTERRUPTED, error).submissions
+        return caller.send_and_forget(caller.route(table, self.prefix), command, _ENDED)
 
-    def _leader_time_ms(self, taken: Taken) -> int:
-        return max(0, round((self.client.caller.environment.clock() + taken.clock_offset) * 1000))
-
-    async def _end(
-        self, taken: Taken, changes: Sequence[Operation], timeout: float | None = None
-    ) -> bool:
-        """Apply `changes` and revoke the claim, or only return False if the claim is lost."""
-        kept_lease = taken.contender.kept_lease
+    def _command(self, taken: Taken) -> CommandBatch:
         batch = CommandBatch()
-        txn = batch.submissions.add().txn
-        txn.compares.add(key=self.keys.held + taken.job, lease=kept_lease.lease)
-        for change in changes:
-            write_operation(txn.success.add(), change)
-        txn.success.add().lease_revoke.lease = kept_lease.lease
-        response = await self.client.caller.command_on(self.keys.job, batch, TXN, timeout)
-        if response.succeeded:
-            self.client.leases.forget(kept_lease)
-        return response.succeeded
+        command = batch.submissions.add().end_job
+        command.queue, command.job = self.prefix, taken.claim.job
+        command.lease = taken.contender.kept_lease.lease
+        return batch
+
+    def _failure(self, taken: Taken, outcome: EndJob.Outcome, error: str) -> CommandBatch:
+        jitter = 1 + JITTER_SHARE * self.client.caller.environment.randomness.random()
+        batch = self._command(taken)
+        command = batch.submissions[0].end_job
+        command.outcome = outcome
+        command.error = error.encode(errors="backslashreplace")[:RECORD_BYTES_MAX]
+        command.delay_ms = round(self.policy.pause_ms(taken.claim.deliveries) * jitter)
+        command.is_last = self.policy.is_last(taken.claim.deliveries)
+        return batch
+
+    async def _end(self, taken: Taken, batch: CommandBatch, timeout: float | None = None) -> bool:
+        was_held = await self.client.caller.command_on(self.prefix, batch, _ENDED, timeout)
+        if was_held:
+            self.client.leases.forget(taken.contender.kept_lease)
+        return was_held
+
+
+def _text_of(error: BaseException) -> str:
+    while isinstance(error, BaseExceptionGroup):  # a `TaskGroup` hides the cause
+        error = error.exceptions[0]
+    return "".join(format_exception_only(error)).strip()
 
 
 def _is_cancellation(error: BaseException) -> bool:

@@ -32,7 +32,7 @@ class JobInfo:
     Attributes:
         id: The id that `Queue.put` returned.
         state: "waiting", "running", "delayed", "failed", or "blocked" behind an earlier job of its
-            group.
+            group or key.
         value: The job's payload, or empty if that is lost.
         deliveries: The number of deliveries so far that count toward `deliveries_max`.
         error: The last error of a delayed or failed job, or None. If the job has lost its payload
@@ -98,7 +98,7 @@ class QueueCounts:
         failed: The jobs that are not delivered again, because they have reached `deliveries_max`
             or a consumer has found their payload lost.
         consumers: The consumers that are waiting for a job.
-        blocked: The jobs that wait for an earlier job of their group.
+        blocked: The jobs that wait for an earlier job of their group or key.
         halted: The groups that have a failed job, and do not continue until that is retried or
             removed.
         paused: Whether the queue is paused.
@@ -116,15 +116,16 @@ class QueueCounts:
 
 @dataclass(frozen=True, slots=True)
 class QueueInfo:
-    """A queue that has jobs or is paused.
+    """A queue that has jobs or remembered keys, or is paused.
 
     Returned by `AsyncClient.queues`; users do not construct it.
 
     Attributes:
         name: The name, without the client's namespace.
         counts: The number of jobs in each state.
-        age: The seconds since the oldest waiting, running or due job became available. None if
-            there is no such job, or if its age is unknown.
+        age: The seconds since the oldest waiting, running or due job became available. Blocked
+            jobs count too, unless a group is halted. None if there is no such job, or if its age
+            is unknown.
         is_older: Whether `age` is only a lower bound, because the history has been compacted.
     """
 

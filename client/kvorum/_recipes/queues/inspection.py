@@ -18,19 +18,19 @@ from kvorum._io.caller import Pending
 from kvorum._kv.reading import allow_staleness
 from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.queues.failure import PAYLOAD_LOST, STATE_LOST, decode_failure
 from kvorum._recipes.queues.info import JobInfo, JobState, QueueCounts, QueueInfo
 from kvorum._recipes.queues.keys import Keys
 from kvorum._types import Duration, Item, ScanResult
 from kvorum_proto.command_pb2 import (
     AwaitJob,
     HistoryQuery,
-    JobOptions,
     Query,
     Range,
+    StoredJob,
     TimeQuery,
     TimeResult,
 )
+from kvorum_proto.wire.job_failure import PAYLOAD_LOST, STATE_LOST, decode_failure
 from kvorum_proto.wire.queue_keys import DIGITS, NEVER, digits_of
 
 LISTED_PAGE_JOBS = 32
@@ -84,16 +84,16 @@ class Inspection:
 
     async def counts(self) -> QueueCounts:
         keys = self.keys
-        in_line, running, delayed, failed, members, paused = await self._count(
-            keys.job, keys.held, keys.delayed, keys.failed, keys.members, keys.paused
+        in_line, running, delayed, failed, paused = await self._count(
+            keys.job, keys.held, keys.delayed, keys.failed, keys.paused
         )
         consumers = await self._waiters()
         # The counts are separate reads, so they may contradict each other.
         waiting = max(0, in_line - running)
         blocked = halted = 0
-        if members:
+        if delayed or failed:
             scheduled, halted = await self._count(keys.later, keys.halted)
-            blocked = min(members, max(0, delayed - scheduled))
+            blocked = max(0, delayed - scheduled)
         return QueueCounts(
             waiting, running, delayed - blocked, failed, consumers, blocked, halted, bool(paused)
         )
@@ -121,10 +121,10 @@ class Inspection:
     async def summary(self, name: bytes) -> QueueInfo:
         counts = await self.counts()
         has_jobs = counts.waiting or counts.running or counts.delayed
-        return QueueInfo(name, counts, *(await self._oldest() if has_jobs else Age()))
+        return QueueInfo(name, counts, *(await self._oldest(counts) if has_jobs else Age()))
 
-    async def _oldest(self) -> Age:
-        """Return the time since the oldest waiting, running or due job became available."""
+    async def _oldest(self, counts: QueueCounts) -> Age:
+        """Return the longest time for which a job has been available or blocked."""
         keys = self.keys
         line, later = await self._read(
             Range(key=prefix, range_end=prefix_end(prefix), limit=limit, keys_only=True)
@@ -134,6 +134,14 @@ class Inspection:
         ages = []
         if line.items:
             ages += await self._ages([min(line.items, key=attrgetter("mod_revision"))], clock)
+        if counts.blocked and not counts.halted:  # as behind a job that is retried forever
+            end = prefix_end(keys.delayed)
+            (page,) = await self._read(
+                [Range(key=keys.delayed, range_end=end, limit=OLDEST_CANDIDATES)]
+            )
+            ages += await self._ages(
+                [item for item in page.items if item.value == NEVER][:1], clock
+            )
         if later.items:  # a due job stays delayed for as long as the queue has no consumer
             due_ms = int(later.items[0].key.removeprefix(keys.later)[:DIGITS], 16)
             if (overdue := clock.now_us / 1e6 - due_ms / 1000) >= 0:
@@ -208,17 +216,11 @@ class Inspection:
             yield page
 
     async def _ids(
-        self,
-        state: JobState | None,
-        page_size: int,
-        *,
-        after: int = 0,
-        follows_changes: bool = True,
+        self, state: JobState | None, page_size: int, *, after: int = 0
     ) -> AsyncIterator[list[bytes]]:
         """Yield pages of ids that include the jobs in `state`, but no job that is added later.
 
-        Each page is a new read, so a slow caller cannot run into a compaction. Without
-        `follows_changes`, a job that starts to wait during the call is omitted.
+        Each page is a new read, so a slow caller cannot run into a compaction.
         """
         keys = self.keys
         prefixes = {
@@ -242,8 +244,6 @@ class Inspection:
             items = [item for page in pages for item in page.items]
             if not keys_only:
                 items = [item for item in items if (item.value == NEVER) == (state == "blocked")]
-            elif state == "waiting" and not follows_changes:
-                items = [item for item in items if digits_of(item.mod_revision) < end]
             found = sorted({item.key[-DIGITS:] for item in items})
             unread = [
                 page.next_key.removeprefix(prefix)
@@ -326,5 +326,5 @@ def _job_info(job: bytes, items: _JobItems) -> JobInfo:
     info = JobInfo(int(job, 16), state, value, deliveries, error, due, lease, worker, failed_at)
     if items.options is None:
         return info
-    options = JobOptions.FromString(items.options.value)
+    options = StoredJob.FromString(items.options.value)
     return replace(info, group=options.group or None, key=options.key or None)

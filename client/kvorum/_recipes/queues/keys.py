@@ -1,8 +1,7 @@
-"""The keys of one queue (see `kvorum_proto.wire.queue_keys`), and the changes of a job's state."""
+"""The keys of one queue (see `kvorum_proto.wire.queue_keys`), for counts and listings."""
 
-from kvorum._operations import Delete, Operation, Put, RecipeKey, prefix_end
+from kvorum._operations import RecipeKey, prefix_end
 from kvorum_proto.wire import queue_keys
-from kvorum_proto.wire.queue_keys import digits_of
 
 
 class Keys:
@@ -16,7 +15,6 @@ class Keys:
         self.payload = prefix + queue_keys.PAYLOAD
         self.deliveries = prefix + queue_keys.DELIVERIES
         self.options = prefix + queue_keys.OPTIONS
-        self.members = prefix + queue_keys.GROUP
         self.halted = prefix + queue_keys.HALTED
         self.paused = prefix + queue_keys.PAUSED
 
@@ -30,31 +28,3 @@ class Keys:
     def stored(self) -> tuple[RecipeKey, ...]:
         """The prefixes of the keys that end with a job's id and have no lease."""
         return self.payload, self.job, self.delayed, self.failed, self.deliveries
-
-    def later_key(self, job: bytes, due: bytes) -> RecipeKey:
-        return self.later + due + b"/" + job
-
-    def delay(self, job: bytes, due_ms: int, failure: bytes) -> list[Operation]:
-        due = digits_of(due_ms)
-        return [
-            Delete(self.job + job),
-            Put(self.delayed + job, due + failure),
-            Put(self.later_key(job, due), b""),
-        ]
-
-    def promote(self, job: bytes, due: bytes) -> list[Operation]:
-        return [
-            Delete(self.later_key(job, due)),
-            Delete(self.delayed + job),
-            Put(self.job + job, b""),
-        ]
-
-    def fail(self, job: bytes, failure: bytes) -> list[Operation]:
-        return [Delete(self.job + job), Put(self.failed + job, failure)]
-
-    def revive(self, job: bytes) -> list[Operation]:
-        return [Delete(self.failed + job), Delete(self.deliveries + job), Put(self.job + job, b"")]
-
-    def of_running(self, job: bytes) -> tuple[RecipeKey, ...]:
-        """Return the keys of a running job."""
-        return self.job + job, self.payload + job, self.deliveries + job, self.held + job

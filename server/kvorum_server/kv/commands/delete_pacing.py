@@ -28,7 +28,9 @@ from kvorum_server.kv.versions.mvcc import Versions
 STEP_BYTES_MIN = MIB
 """A step may add an eighth of the replica's spare disk space to the history, but at least this."""
 
-DELETING_COMMANDS = frozenset({"delete", "delete_range", "lease_revoke", "txn", "prepare"})
+DELETING_COMMANDS = frozenset(
+    {"delete", "delete_range", "lease_revoke", "txn", "prepare", "end_job", "change_jobs"}
+)
 
 PAUSED = Error(
     code=BUSY,

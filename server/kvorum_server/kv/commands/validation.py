@@ -10,11 +10,13 @@ from typing import Any, Final
 
 from kvorum_proto.command_pb2 import (
     AddJobs,
+    ChangeJobs,
     Claim,
     Compare,
     Decide,
     Delete,
     DeleteRange,
+    EndJob,
     Error,
     ErrorCode,
     Increment,
@@ -35,11 +37,22 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.store_pb2 import TxnRequest
 from kvorum_proto.wire.fences import FENCES_BYTES_MAX, FENCES_MAX, fences_in
-from kvorum_proto.wire.queue_keys import ADDED_JOBS_MAX, NAME_BYTES_MAX, PAYLOAD, queue_of
+from kvorum_proto.wire.job_failure import RECORD_BYTES_MAX
+from kvorum_proto.wire.queue_keys import (
+    ADDED_JOBS_MAX,
+    DIGITS,
+    HELD,
+    NAME_BYTES_MAX,
+    PAYLOAD,
+    kind_of,
+    queue_of,
+)
 from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
 from kvorum_server.config.options import Config
+from kvorum_server.kv.commands.locks import deleted_keys
+from kvorum_server.kv.commands.queues.stored import is_id
 from kvorum_server.kv.rejection import Rejection, check_token, duplicate_key
 from kvorum_server.kv.sessions.request_ids import check_request
 from kvorum_server.state_machine import CATALOG_COMMANDS, SEQUENTIAL_DIGITS
@@ -68,9 +81,13 @@ JOB_SUFFIX_BYTES: Final = 40
 """The most that a key of a job adds to its queue's prefix, apart from a group or key."""
 
 FENCED_COMMANDS = frozenset(
-    {"put", "delete", "delete_range", "increment", "txn", "add_jobs", "prepare", "decide"}
+    {"put", "delete", "delete_range", "increment", "txn", "prepare", "decide"}
+    | {"add_jobs", "change_jobs"}
 )
 RELATIONS = frozenset(Compare.Relation.values())
+OUTCOMES = frozenset(EndJob.Outcome.values())
+ACTIONS = frozenset(ChangeJobs.Action.values())
+STATES = frozenset(ChangeJobs.State.values())
 
 
 class Validator:
@@ -110,6 +127,8 @@ class Validator:
             "increment": self._increment,
             "add_jobs": self._add_jobs,
             "claim": self._claim,
+            "end_job": self._end_job,
+            "change_jobs": self._change_jobs,
             "compact": _always_valid,
             "freeze": _always_valid,
             "hash_state": _always_valid,
@@ -220,8 +239,15 @@ class Validator:
                 "determines its partition"
             )
 
-    def _delete(self, delete: Delete) -> None:
-        self._key(delete.key)
+    def _delete(self, delete: Delete, in_transaction: bool = False) -> None:
+        key = delete.key
+        self._key(key)
+        if delete.finishes_job:
+            if not (in_transaction and kind_of(key, queue_of(key)) == HELD):
+                raise _invalid("only a transaction's delete of a claim can finish a job")
+            self.check_queue(queue_of(key))
+            if not is_id(key[-DIGITS:]):
+                raise _invalid("the key of a claim must end with a job's id")
 
     def _delete_range(self, delete: DeleteRange) -> None:
         self._range(delete.key, delete.range_end)
@@ -243,18 +269,24 @@ class Validator:
 
     def _add_jobs(self, command: AddJobs) -> None:
         self._request(command.ByteSize())
-        self._job(command.queue, command.options)
+        keys = command.keys[:]
+        if keys and (len(keys) != len(command.values) or command.options.key or not all(keys)):
+            raise _invalid("give either one key in the options, or a non-empty key for each value")
+        self._job(command.queue, command.options, max(map(len, keys), default=0))
         for value in command.values[:]:
             _at_most(self._config.value_bytes_max, "value_bytes_max", len(value), "bytes of value")
 
-    def _job(self, queue: bytes, options: JobOptions) -> None:
-        size = max(len(options.group), len(options.key))
+    def _job(self, queue: bytes, options: JobOptions, key_bytes: int = 0) -> None:
+        key_bytes = key_bytes or len(options.key)
+        size = max(len(options.group), key_bytes)
         _at_most(NAME_BYTES_MAX, "a fixed number", size, "bytes of a job's group or key")
         self.check_queue(queue, size)
         if options.group and options.delay_ms:
             raise _invalid("a job of a group cannot be delayed; omit the delay or the group")
-        if options.delay_ms > DELAY_MS_MAX:
-            raise _invalid(f"the delay of {options.delay_ms} ms exceeds {DELAY_MS_MAX} ms")
+        if options.remember_ms and not key_bytes:
+            raise _invalid("only a job with a key can be remembered; give a key")
+        _check_duration(options.delay_ms)
+        _check_duration(options.remember_ms)
 
     def _claim(self, claim: Claim) -> None:
         self.check_queue(claim.queue)
@@ -263,6 +295,22 @@ class Validator:
         _at_most(NAME_BYTES_MAX, "a fixed number", len(claim.worker), "bytes of a worker's name")
         if not claim.withdraws:
             self._ttl(claim.ttl_ms)
+
+    def _end_job(self, command: EndJob) -> None:
+        self.check_queue(command.queue)
+        if command.job <= 0 or command.lease <= 0:
+            raise _invalid("the ids of the job and of its lease must be positive")
+        _at_most(RECORD_BYTES_MAX, "a fixed number", len(command.error), "bytes of a job's error")
+        _check_duration(command.delay_ms)
+        if command.outcome not in OUTCOMES:
+            raise Rejection(ErrorCode.MALFORMED, f"the outcome {command.outcome} is unknown")
+
+    def _change_jobs(self, command: ChangeJobs) -> None:
+        self.check_queue(command.queue)
+        if min(command.first, command.last) < 0:
+            raise _invalid("the ids of jobs must not be negative")
+        if command.action not in ACTIONS or command.state not in STATES:
+            raise Rejection(ErrorCode.MALFORMED, "the action or the state of the jobs is unknown")
 
     def check_queue(self, queue: bytes, name_bytes: int = 0) -> None:
         """Validate the prefix of a queue, whose keys may contain a name of `name_bytes`."""
@@ -357,25 +405,25 @@ class Validator:
             self._range(read.key, b"")
         for scan in part.scans[:]:
             self._range(scan.key, scan.range_end)
-        written = set()
+        written: set[bytes] = set()
         for operation in part.writes[:]:
             match operation.WhichOneof("operation"):
                 case "put":
-                    key = operation.put.key
+                    keys = [operation.put.key]
                     self._transaction_put(operation.put)
                     if operation.put.sequential:  # each one creates a different key
                         continue
                 case "delete":
-                    key = operation.delete.key
-                    self._delete(operation.delete)
+                    self._delete(operation.delete, in_transaction=True)
+                    keys = deleted_keys(operation.delete)
                 case "increment":
-                    key = operation.increment.key
+                    keys = [operation.increment.key]
                     self._increment(operation.increment, in_transaction=True)
                 case _:
                     raise _unsupported_write()
-            if key in written:
+            if not written.isdisjoint(keys):
                 raise duplicate_key()
-            written.add(key)
+            written.update(keys)
 
     def _transaction_put(self, put: Put) -> None:
         self._put(put, in_transaction=True)
@@ -425,6 +473,11 @@ class Validator:
         _at_most(limit, "request_bytes_max", size, "bytes of request")
 
 
+def _check_duration(duration_ms: int) -> None:
+    if duration_ms > DELAY_MS_MAX:
+        raise _invalid(f"the duration of {duration_ms} ms exceeds {DELAY_MS_MAX} ms")
+
+
 def check_command_lengths(submission: Submission, config: Config) -> Error | None:
     """Return an error if a list in `submission` is too long.
 
@@ -437,7 +490,8 @@ def check_command_lengths(submission: Submission, config: Config) -> Error | Non
         elif arm in ("prepare", "decide"):
             _count_part(getattr(submission, arm).part, config.transaction_keys_max)
         elif arm == "add_jobs":
-            _at_most(ADDED_JOBS_MAX, "a fixed number", len(submission.add_jobs.values), "jobs")
+            jobs = max(len(submission.add_jobs.values), len(submission.add_jobs.keys))
+            _at_most(ADDED_JOBS_MAX, "a fixed number", jobs, "jobs")
         elif arm == "lease_keep_alive":
             _count_leases(submission.lease_keep_alive, config)
         elif arm in ("add_user", "change_role"):

@@ -19,7 +19,7 @@ class RenewalForecast:
     """Follows the unapplied entries in order. It is valid until the next entry is applied."""
 
     def __init__(self, leases: LeaseTable, applied_index: int, *, is_frozen: bool) -> None:
-        self._may_be_frozen = is_frozen
+        self._is_uncertain = is_frozen
         self.entries = 0
         """The number of unapplied entries that have been added."""
         self._leases = leases
@@ -42,12 +42,17 @@ class RenewalForecast:
         return [self._predict(stamp, command) for command in commands]
 
     def _predict(self, stamp: int, command: Submission) -> bytes:
-        self._may_be_frozen |= command.HasField("freeze")
-        if self._may_be_frozen:
+        # A freeze rejects renewals, and the removal of running jobs ends their leases.
+        self._is_uncertain |= command.HasField("freeze") or command.HasField("change_jobs")
+        if self._is_uncertain:
             return b""
         self._note_changes(command)
         if command.HasField("claim"):
             self._may_start.add(command.claim.lease)
+        elif command.HasField("end_job"):
+            self._may_end.add(command.end_job.lease)
+        elif command.add_jobs.options.remember_ms:
+            self._may_start.add(0)
         for identity in command.lease_expire.leases:
             lease = self._leases.find(identity)
             if lease is not None and self._deadlines.get(identity, lease.deadline) <= stamp:

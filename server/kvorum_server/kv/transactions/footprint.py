@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
 from kvorum_proto.wire.fences import fences_in
-from kvorum_proto.wire.queue_keys import LINE, PAYLOAD
-from kvorum_server.kv.commands.locks import is_in_range, key_of, shared_increments
+from kvorum_proto.wire.queue_keys import HELD, LINE, PAYLOAD, digits_of, ordered_by, ordered_by_put
+from kvorum_server.kv.commands.locks import deleted_keys, is_in_range, key_of, shared_increments
 from kvorum_server.types import TO_THE_END
 
 Span = tuple[bytes, bytes]
@@ -77,6 +77,10 @@ def footprint_of_part(part: TransactionPart) -> Footprint:
     # `part` may not have been validated yet. Skip invalid kinds of writes here; validation will
     # reject the transaction.
     writes = [(key_of(write), b"") for write in part.writes if _is_point_write(write)]
+    for write in part.writes:
+        writes += [(name, b"") for name in ordered_by_put(write.put)]
+        if write.delete.finishes_job:
+            writes += [(key, b"") for key in deleted_keys(write.delete)]
     return Footprint(key_set(reads), key_set(writes), part.everything, shared_increments(part))
 
 
@@ -84,7 +88,9 @@ def _is_point_write(write: Operation) -> bool:
     return write.WhichOneof("operation") in ("put", "delete", "increment")
 
 
-PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn", "add_jobs"})
+PLAIN_WRITES = frozenset(
+    {"put", "delete", "delete_range", "increment", "txn", "add_jobs", "end_job", "change_jobs"}
+)
 """The commands that write keys without acquiring locks."""
 
 
@@ -123,6 +129,14 @@ def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[S
         case "add_jobs" if isinstance(step, Submission):
             for kind in (PAYLOAD, LINE):
                 yield (step.add_jobs.queue + kind, step.add_jobs.queue + kind + b"g"), True
+            for name in ordered_by(step.add_jobs.queue, step.add_jobs.options):
+                yield (name, b""), True
+        case "end_job" if isinstance(step, Submission):
+            yield (step.end_job.queue + HELD + digits_of(step.end_job.job), b""), True
+        case "change_jobs" if isinstance(step, Submission):
+            change = step.change_jobs
+            held = change.queue + HELD
+            yield (held + digits_of(change.first), held + digits_of(change.last + 1)), True
         case "delete":
             yield (step.delete.key, b""), True
         case "increment":

@@ -14,11 +14,13 @@ TOUCHED_MAX: Final = 1024
 class LineCursor:
     """Lets a claim skip the running jobs: each free job below ``start`` is in ``touched``."""
 
-    __slots__ = ("start", "touched")
+    __slots__ = ("start", "touched", "unfinished")
 
     def __init__(self) -> None:
         self.start = b""
         self.touched: set[bytes] = set()
+        self.unfinished = b""
+        """A job that was in the line at the last check for the queue's end."""
 
 
 class QueueIndex:

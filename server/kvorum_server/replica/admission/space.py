@@ -2,11 +2,8 @@
 
 from collections.abc import Iterable, Iterator
 
-from kvorum_proto.command_pb2 import Operation, Submission, Txn
-from kvorum_proto.wire.queue_keys import STEM
-
-MOVED_BYTES_MAX = 1024
-"""The largest value that ``_is_move`` accepts. It is enough for a job's last error message."""
+from kvorum_proto.command_pb2 import ChangeJobs, EndJob, Operation, Submission, Txn
+from kvorum_server.kv.commands.queues.release_0_9 import is_move
 
 FREEING_COMMANDS = frozenset(
     {
@@ -41,13 +38,17 @@ def needs_space(submission: Submission, is_quota_only: bool) -> bool:
     if command in ("prepare", "decide"):
         # Aborts and the locks of a backup have no writes.
         return bool(list(_growing(getattr(submission, command).part.writes)))
-    if command == "claim":
+    if command == "end_job" and submission.end_job.outcome == EndJob.FINISHED:
+        return False
+    if command == "change_jobs" and submission.change_jobs.action == ChangeJobs.REMOVE:
+        return False
+    if command in ("claim", "end_job", "change_jobs"):
         return not is_quota_only
     if command != "txn":
         return command not in FREEING_COMMANDS
     for branch in _alternatives(submission.txn):
         growing = list(_growing(branch))
-        if growing and not (is_quota_only and _is_move(branch, growing)):
+        if growing and not (is_quota_only and is_move(branch, growing)):
             return True
     return False
 
@@ -69,23 +70,3 @@ def _growing(operations: Iterable[Operation]) -> Iterator[Operation]:
             yield from _growing((*operation.txn.success, *operation.txn.failure))
         elif kind != "range" and kind not in FREEING_COMMANDS:
             yield operation
-
-
-def _is_move(branch: Iterable[Operation], growing: list[Operation]) -> bool:
-    """Return whether `branch` only changes the state of jobs, for example from delayed to waiting.
-
-    Such a branch replaces each key that it deletes with at most two small ones.
-    """
-    deleted_keys = sum(operation.delete.key.startswith(STEM) for operation in branch)
-    puts_left = 2 * deleted_keys
-    for operation in growing:
-        put = operation.put
-        increment = operation.increment
-        # A consumer that returns a job unprocessed decrements the job's count of deliveries.
-        if increment.key.startswith(STEM) and increment.by < 0:
-            continue
-        is_small = len(put.value) <= MOVED_BYTES_MAX and not (put.sequential or put.ignore_value)
-        if not (puts_left and is_small and put.key.startswith(STEM)):
-            return False
-        puts_left -= 1
-    return True

@@ -176,3 +176,18 @@ def test_commands_delay_list_retry_and_remove_jobs(cluster, capfdbinary):
     assert (job["state"], job["deliveries"]) == ("waiting", 0)
     assert "--yes" in kvorum("queue", "clear", "cli", code=2)
     assert kvorum.json("queue", "clear", "cli", "--yes") == {"removed": 1}
+
+
+@pytest.mark.slow
+def test_commands_add_a_job_once_and_wait_for_the_end(cluster, capfdbinary):
+    kvorum = Shell(cluster.endpoints, capfdbinary)
+    push = ("queue", "push", "once", "a.csv", "--remember", "30d")
+    assert "--key" in kvorum(*push, code=2)
+    assert kvorum.json(*push, "--key", "a")["job"]
+    assert "jobs remained" in kvorum("queue", "wait", "once", "--timeout", "0.1", code=1)
+    kvorum("queue", "pop", "once", "--deliveries-max", "1", "--", "false", code=1)
+    assert "1 failed job" in kvorum("queue", "wait", "once", code=9)
+    kvorum("queue", "retry", "once")
+    kvorum("queue", "pop", "once")
+    assert kvorum.json(*push, "--key", "a") == {"job": 0}
+    assert kvorum("queue", "wait", "once") == ""

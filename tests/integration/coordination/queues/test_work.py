@@ -6,10 +6,11 @@ import signal
 import sys
 import threading
 from contextlib import asynccontextmanager, suppress
+from queue import SimpleQueue
 
 import pytest
 
-from kvorum import Client
+from kvorum import Client, DeadlineExceeded, LeaseLost
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, running_cluster
 
 WORKER = """
@@ -226,3 +227,35 @@ def test_exit_of_one_blocking_loop_waits_for_the_other_jobs(blocking):
         queue.work(process, concurrency=2)
     assert finished == ["slow"]
     assert [job.text for job in queue.jobs()] == ["exit"]
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_hung_thread_fails_its_job_and_ends_the_call_after_the_others(blocking, concurrency):
+    queue = blocking.queue(f"hanging {concurrency}", deliveries_max=1)
+    may_continue, outcomes = threading.Event(), SimpleQueue()
+
+    def process(job):
+        if job.text == "hung":
+            may_continue.wait(WAIT_TIMEOUT_SECONDS)
+            try:
+                outcomes.put(blocking.put("late", ""))
+            except LeaseLost as error:
+                outcomes.put(error)
+
+    queue.put_many(["quick", "hung"])
+    with pytest.raises(DeadlineExceeded, match="restart the process"):
+        queue.work(process, concurrency=concurrency, time_limit=1)
+    may_continue.set()
+    assert isinstance(outcomes.get(timeout=WAIT_TIMEOUT_SECONDS), LeaseLost)
+    (job,) = queue.jobs()
+    assert (job.state, job.deliveries) == ("failed", 1)
+    assert "time limit of 1 s" in job.error
+
+
+def test_blocking_batch_processes_each_key_once(blocking):
+    queue, done = blocking.queue("batch", deliveries_max=1), []
+    for files in (["a", "b"], ["a", "b", "c"]):
+        queue.put_many(files, keys=files, remember=60)
+        queue.work(lambda job: done.append(job.text), concurrency=2, until_empty=True)
+        queue.join(timeout=0)
+    assert sorted(done) == ["a", "b", "c"]

@@ -11,7 +11,7 @@ from kvorum import (
     JSON,
     QueueCounts,
 )
-from kvorum_server.kv.commands.queues import MOVES_MAX
+from kvorum_server.kv.commands.queues.commands import MOVES_MAX
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 from tests.simulator.scenarios.queues.steps import SLACK, consume, now
 from tests.simulator.world.scheduler import MILLISECOND

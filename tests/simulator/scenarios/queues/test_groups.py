@@ -1,4 +1,4 @@
-"""Groups of jobs, job keys and the pause."""
+"""Groups of jobs, and the pause."""
 
 import asyncio
 from contextlib import suppress
@@ -85,8 +85,8 @@ def test_jobs_show_their_group_and_key():
         queue = kv.queue("q")
         await queue.put("plain")
         async with kv.transaction() as t:
+            t.enqueue(queue, "replaced", key="k")
             t.enqueue(queue, "first", group="g\0/", key="k")
-            t.enqueue(queue, "duplicate", key="k")
             t.enqueue(queue, "next", group="g\0/")
         expected = [(None, None), (b"g\0/", b"k"), (b"g\0/", None)]
         assert [(job.group, job.key) async for job in queue.jobs()] == expected
@@ -98,25 +98,31 @@ def test_jobs_show_their_group_and_key():
     run_client(program)
 
 
-def test_key_adds_no_second_job_until_the_first_has_started():
+def test_clear_starts_no_job_of_a_halted_group():
     async def program(kv):
-        queue = kv.queue("q")
-        first = await queue.put("first", key="k")
-        assert await queue.put("ignored", key="k") == first
-        async with queue.take():
-            second = await queue.put("second", key="k")
-        assert first != second == await queue.put("ignored", key="k")
-        assert await consume(queue) == b"second"
-        assert await kv.queues() == ()
+        queue = kv.queue("q", deliveries_max=1)
+        await queue.put_many(map(str, range(700)), group="g")
+        await fail(queue)
+        waiting = asyncio.create_task(is_idle(queue))
+        assert await queue.clear() == 700
+        assert await waiting
 
     run_client(program)
 
 
-@pytest.mark.parametrize("group", [None, "g"])
-def test_only_a_grouped_job_fences_its_block(group):
+@pytest.mark.parametrize(
+    ("options", "is_fenced"),
+    [
+        ({}, False),
+        ({"group": "g"}, True),
+        ({"key": "k"}, True),
+        ({"key": "k", "remember": 9}, False),
+    ],
+)
+def test_only_an_exclusive_job_fences_its_block(options, is_fenced):
     async def program(kv):
         queue = kv.queue("q")
-        await queue.put("job", group=group)
+        await queue.put("job", **options)
         with suppress(LeaseLost):
             async with queue.take() as job:
                 await queue.remove(job.id)
@@ -125,7 +131,7 @@ def test_only_a_grouped_job_fences_its_block(group):
                 await kv.put("stale", "")
         await kv.put("behind", "")
         written = {item.key async for item in kv.scan()}
-        assert written == {b"sent", b"behind"} | (set() if group else {b"stale"})
+        assert written == {b"sent", b"behind"} | (set() if is_fenced else {b"stale"})
 
     run_client(program)
 
@@ -179,6 +185,8 @@ def test_paused_queue_accepts_jobs_and_resumes_its_waiting_consumer():
         ({"group": ""}, InvalidRequest, "pass None"),
         ({"key": "k" * 1025}, LimitExceeded, "limit is 1024"),
         ({"group": "g", "delay": 1}, InvalidRequest, "cannot have a delay"),
+        ({"remember": 5}, InvalidRequest, "give a key"),
+        ({"key": "k", "remember": 0}, InvalidRequest, "above 0"),
         ({"group": 7}, TypeError, "group must be"),
     ],
 )

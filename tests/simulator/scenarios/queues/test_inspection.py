@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from kvorum import DecodeError, QueueCounts
-from kvorum._recipes.queues.failure import RECORD_BYTES_MAX
 from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.listing import CONCURRENT_QUEUES
+from kvorum_proto.wire.job_failure import RECORD_BYTES_MAX
 from tests.simulator.scenarios.process_cluster import run_client, run_processes
 from tests.simulator.scenarios.queues.steps import fail, hang
 

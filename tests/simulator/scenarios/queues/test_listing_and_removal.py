@@ -10,7 +10,7 @@ from kvorum import (
     LeaseLost,
 )
 from kvorum._recipes.queues.inspection import LISTED_PAGE_JOBS
-from kvorum._recipes.queues.repair import CHANGED_PAGE_JOBS
+from kvorum_proto.wire.queue_keys import CHANGED_JOBS_MAX
 from tests.simulator.scenarios.process_cluster import run_client
 from tests.simulator.scenarios.queues.steps import fail, hang, now, states
 
@@ -38,7 +38,7 @@ def test_clear_removes_the_jobs_in_a_state_with_all_their_keys(state):
 def test_listing_and_clearing_span_pages():
     async def program(kv):
         queue = kv.queue("q")
-        ids = await queue.put_many(["job"] * (CHANGED_PAGE_JOBS + 1), delay=100)
+        ids = await queue.put_many(["job"] * (CHANGED_JOBS_MAX + 1), delay=100)
         limit = LISTED_PAGE_JOBS + 1
         assert [job.id async for job in queue.jobs("delayed", limit=limit)] == ids[:limit]
         assert await queue.clear() == len(ids)
@@ -92,7 +92,7 @@ def test_clear_of_a_mixed_queue_leaves_the_keys_that_single_removals_leave(state
 def test_clear_deletes_a_page_of_jobs_in_one_revision():
     async def program(kv):
         queue = kv.queue("q")
-        ids = await queue.put_many(["job"] * (2 * CHANGED_PAGE_JOBS))
+        ids = await queue.put_many(["job"] * (2 * CHANGED_JOBS_MAX))
         assert await queue.clear("waiting") == len(ids)
         assert await queue.put("job") == ids[-1] + 3
 
@@ -103,10 +103,10 @@ def test_clear_of_more_keys_than_a_node_deletes_directly_unblocks_a_group():
     async def program(kv):
         queue = kv.queue("q", deliveries_max=1)
         await queue.put("first", group="g")
-        await queue.put_many(["job"] * (CHANGED_PAGE_JOBS - 1))
+        await queue.put_many(["job"] * (CHANGED_JOBS_MAX - 1))
         await queue.put("second", group="g")
-        await asyncio.gather(*(fail(queue) for _ in range(CHANGED_PAGE_JOBS)))
-        assert await queue.clear("failed") == CHANGED_PAGE_JOBS
+        await asyncio.gather(*(fail(queue) for _ in range(CHANGED_JOBS_MAX)))
+        assert await queue.clear("failed") == CHANGED_JOBS_MAX
         assert await states(queue) == [(b"second", "waiting", 0)]
         assert await queue.clear() == 1
         assert await kv.count(prefix=kv._recipes.prefix_of("queue", "q")) == 0

@@ -1,4 +1,4 @@
-"""The commands that add and claim jobs, and the three rules of ``kv/commands/queues.py``."""
+"""The commands of queues, and the three rules of ``kv/commands/queues/release_0_9.py``."""
 
 import pytest
 from hypothesis import given
@@ -10,11 +10,14 @@ from kvorum_proto.command_pb2 import (
     LEASE_EXISTS,
     LIMIT_EXCEEDED,
     LOCKED,
+    ChangeJobs,
     CommandBatch,
+    EndJob,
     JobOptions,
     Query,
     Range,
     Result,
+    StoredJob,
     Submission,
     TransactionPart,
 )
@@ -244,6 +247,37 @@ def test_admission_depends_on_space(harness, disk_full_reason, conditions, codes
     assert found == codes
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        Submission(end_job={"queue": QUEUE, "job": 2, "lease": 1}),
+        Submission(change_jobs={"queue": QUEUE, "last": 2}),
+        Submission(add_jobs={"queue": QUEUE, "values": [b"a"], "keys": [b"k"]}),
+        add(b"a", key=b"k", remember_ms=1),
+        claim(1, deliveries_max=1),
+        claim(1, shares_process=True),
+        decide(TransactionPart(writes=[job_put(b"a", key=b"k", remember_ms=1)])),
+        decide(TransactionPart(writes=[{"delete": {"key": key(HELD, 2), "finishes_job": True}}])),
+    ],
+)
+def test_command_that_release_0_9_would_misread_needs_level_10(harness, command):
+    batch = CommandBatch(submissions=[command]).SerializeToString()
+    found = [admit(batch, (1,), harness.machine, None, level=level) for level in (9, 10)]
+    errors = [Result.FromString(b"".join(one.rejections)).error.message for one in found]
+    assert ("requires feature level 10" in errors[0], errors[1]) == (True, "")
+
+
+def test_remembered_keys_do_not_count_toward_the_limits_on_leases():
+    harness = Harness(Config(leases_max=1))
+    for number in range(3):
+        command = add(b"a", key=b"%d" % number, remember_ms=60_000)
+        command.MergeFrom(Submission(principal=7, limits={"leases_max": 1}))
+        harness.do(command)
+    command = claim(1)
+    command.MergeFrom(Submission(principal=7, limits={"leases_max": 1}))
+    assert harness.do(command).claim.job
+
+
 def test_prefetch_reads_the_payloads_of_many_claims():
     harness = Harness(Config(row_cache_bytes=0), CountingEngine())
     harness.do(add(*[b"payload %d" % number for number in range(30)]))
@@ -261,17 +295,52 @@ def test_prefetch_reads_the_payloads_of_many_claims():
 IDS = st.sampled_from([*map(digits_of, range(2, 8)), b"", b"junk", keys.NEVER, b"0" * 16])
 KINDS = [LINE, HELD, keys.DELAYED, FAILED, PAYLOAD, keys.DELIVERIES, keys.OPTIONS, HALTED]
 KINDS += [keys.LATER, keys.LATER + digits_of(1) + b"/", keys.members_of(b"", b"g")]
-KEYS = st.builds(bytes.__add__, st.sampled_from(KINDS), IDS) | st.sampled_from([PAUSED, b"key/k"])
-VALUES = IDS | st.sampled_from([b"\n\x01g", b"\x12\x01k", b"\xff", b"-1", b"9" * 15, b"9" * 5000])
+KEYS = st.builds(bytes.__add__, st.sampled_from(KINDS), IDS) | st.sampled_from(
+    [PAUSED, b"key/k", b"seen/k"]
+)
+STORED = st.builds(
+    StoredJob,
+    group=st.sampled_from([b"", b"g"]),
+    key=st.just(b"k"),
+    follows=st.integers(-1, 7),
+    due_ms=st.sampled_from([0, 2**64 - 1]),
+)
+VALUES = (
+    STORED.map(StoredJob.SerializeToString)
+    | IDS
+    | st.sampled_from([b"\n\x01g", b"\x12\x01k", b"\xff", b"-1", b"9" * 15, b"9" * 5000])
+)
 WRITES = st.builds(lambda name, value: {"put": {"key": QUEUE + name, "value": value}}, KEYS, VALUES)
 WRITES |= st.builds(lambda name: {"delete": {"key": QUEUE + name}}, KEYS)
 OPTIONS = st.sampled_from([{}, {"group": b"g"}, {"key": b"k"}, {"delay_ms": 1, "key": b"k"}])
+OPTIONS |= st.sampled_from([{"group": b"g", "key": b"k"}, {"key": b"k", "remember_ms": 5}])
+FINISHES = IDS.map(lambda job: {"delete": {"key": QUEUE + HELD + job, "finishes_job": True}})
+ENDS = st.builds(
+    EndJob,
+    queue=st.just(QUEUE),
+    job=st.integers(2, 8),
+    lease=st.integers(1, 3),
+    outcome=st.integers(0, 2),
+    delay_ms=st.integers(0, 1),
+    is_last=st.booleans(),
+)
+CHANGES = st.builds(
+    ChangeJobs,
+    queue=st.just(QUEUE),
+    action=st.integers(0, 1),
+    state=st.integers(0, 5),
+    last=st.just(99),
+)
 JOB_PUTS = OPTIONS.map(lambda options: job_put(b"a", **options))
 COMMANDS = st.one_of(
     OPTIONS.map(lambda options: add(b"a", b"b", **options)),
-    st.builds(claim, st.integers(1, 3), withdraws=st.booleans()),
+    st.builds(claim, st.integers(1, 3), withdraws=st.booleans(), deliveries_max=st.integers(0, 1)),
+    ENDS.map(lambda command: Submission(end_job=command)),
+    CHANGES.map(lambda command: Submission(change_jobs=command)),
     st.lists(WRITES, max_size=4).map(txn),
-    st.lists(WRITES | JOB_PUTS, max_size=4).map(lambda writes: TransactionPart(writes=writes)),
+    st.lists(WRITES | JOB_PUTS | FINISHES, max_size=4).map(
+        lambda writes: TransactionPart(writes=writes)
+    ),
     st.builds(lambda lease: Submission(lease_revoke={"lease": lease}), st.integers(1, 3)),
 )
 
@@ -287,6 +356,7 @@ def test_replicas_agree_whatever_clients_store_in_a_queue(commands):
             leader.wall_us = follower.wall_us = NOW_US + 1000 * number
             assert leader.do(command) == follower.do(command)
             follower.restart()
-            leader.machine.queues.take_changed()
-            leader.machine.queues.available(QUEUE, leader.wall_us // 1000, 10)
+            leader.machine.queues.search.take_changed()
+            leader.machine.queues.search.available(QUEUE, leader.wall_us // 1000, 10)
     assert leader.rows() == follower.rows()
+    leader.machine.check_invariants()

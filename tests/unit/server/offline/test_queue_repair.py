@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum_proto.command_pb2 import AddJobs, JobOptions, Submission
+from kvorum_proto.command_pb2 import AddJobs, JobOptions, StoredJob, Submission
 from kvorum_proto.wire.queue_keys import (
     DELAYED,
     FAILED,
@@ -79,6 +79,25 @@ def test_job_without_a_payload_leaves_its_group():
 def test_blocked_job_without_a_group_fails():
     changes = corrections(without(WAITING, OPTIONS + SECOND, MEMBERS + SECOND))
     assert (changes[DELAYED + SECOND], changes[FAILED + SECOND]) == (None, GROUP_LOST)
+
+
+def keyed(job, **options):
+    stored = StoredJob(key=b"k", **options).SerializeToString()
+    return {PAYLOAD + job: b"", OPTIONS + job: stored, KEY + b"k": job}
+
+
+@pytest.mark.parametrize(("due_ms", "is_linked"), [(0, False), (5, True)])
+def test_two_jobs_of_a_key_are_linked_unless_they_are_from_level_9(due_ms, is_linked):
+    line = {LINE + FIRST: b"", LINE + SECOND: b""}
+    changes = corrections(Keys(keyed(FIRST, due_ms=due_ms) | keyed(SECOND, due_ms=due_ms) | line))
+    follower = keyed(SECOND, due_ms=5, follows=2)[OPTIONS + SECOND]
+    linked = {OPTIONS + SECOND: follower, LINE + SECOND: None, DELAYED + SECOND: NEVER}
+    assert changes == (linked if is_linked else {})
+
+
+def test_follower_of_a_missing_job_gets_its_due_time():
+    changes = corrections(Keys(keyed(SECOND, due_ms=1000, follows=2) | {DELAYED + SECOND: NEVER}))
+    assert (changes[DELAYED + SECOND], changes[LATER + DUE + b"/" + SECOND]) == (DUE, b"")
 
 
 @pytest.mark.parametrize("state", STATES)

@@ -1,5 +1,6 @@
 """Takes commands through the checks of admission, without a replica."""
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config.options import Config
 from kvorum_server.events import Proposed
 from kvorum_server.replica.admission.checks import check_commands, mark_yielding
@@ -17,8 +18,9 @@ def admit(
     *,
     log_time: int = 0,
     is_quota_only: bool = False,
+    level=FEATURE_LEVEL,
 ) -> Admitted:
     parsed = parse(Proposed(CLIENT, GROUP, ids, commands), Config(), None)
     mark_yielding(parsed, machine, log_time)
-    check_commands(parsed, machine, disk_full_reason, is_quota_only=is_quota_only)
+    check_commands(parsed, machine, level, disk_full_reason, is_quota_only=is_quota_only)
     return parsed.admitted()

@@ -50,6 +50,15 @@ def test_each_job_wakes_the_longest_waiter_and_the_next_if_it_stays_free():
     assert (offered(node, ids), count(node)) == (ids[:3], 2)
 
 
+def test_ignored_offer_goes_to_another_connection():
+    node = alone()
+    frozen = node.ask(*[waiting()] * 100)
+    node.turn(Queried(CLIENT + 1, GROUP, (9999,), (waiting(),)))
+    run(node, add(b"a"))
+    node.tick(OFFER_TICKS)
+    assert offered(node, [*frozen, 9999]) == [frozen[0], 9999]
+
+
 @pytest.mark.parametrize("cause", ["resume", "expiry", "successor"])
 def test_job_that_becomes_free_wakes_a_waiter(cause):
     node = alone()
