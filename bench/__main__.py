@@ -7,6 +7,7 @@
     python -m bench limits         writes per hit on a moving window, from 32 threads
     python -m bench fences         CPU time of writes in a lock's block, relative to plain writes
     python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
+    python -m bench remembered     puts and memory with --keys remembered job keys, and a tenth
     python -m bench idle           writes per plain and delayed job, with --clients idle workers
     python -m bench partitions     shared counters, scans and transfers on four partitions
     python -m bench scaling        the estimated capacity of nine nodes, relative to three
@@ -56,6 +57,7 @@ from bench import (
     queues,
     ratios,
     recipes,
+    remembered,
     report,
     restore,
     revisions,
@@ -111,6 +113,7 @@ BENCHMARKS = {
     "window": expiring,
     "history": history,
     "archive": archive,
+    "remembered": remembered,
     "restore": restore,
     "scaling": scaling,
 }
@@ -177,6 +180,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
         case "archive":
             results = await archive.measure(directory, gib or 1, rounds, _log)
+        case "remembered":
+            results = await remembered.measure(directory, options.keys, rounds, _log)
         case "restore":
             results = await restore.measure(directory, options.keys, rounds, _log)
         case "scaling":

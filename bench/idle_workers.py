@@ -28,7 +28,7 @@ CPU_ROUND_SECONDS = 12
 JOBS = 5
 DELAY_SECONDS = 0.5
 TIMEOUT_SECONDS = 120
-WRITES = ("add_jobs", "claim", "txn", "put", "delete", "lease_grant", "lease_revoke")
+WRITES = ("add_jobs", "claim", "end_job", "txn", "put", "delete", "lease_grant", "lease_revoke")
 
 
 async def measure(

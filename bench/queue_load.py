@@ -4,15 +4,17 @@ JOB is a `Job` as JSON. Each worker adds a job to QUEUE and takes one. With TARG
 job in a transaction, and then finishes a job of TARGET in a second one.
 The operation "lookup" instead reads one job
 at the end of QUEUE by its id, and "drain" only takes jobs from a backlog. "work" does that with
-`Queue.work`, and "groups" with jobs of `GROUPS` groups.
+`Queue.work`, and "groups" with jobs of `GROUPS` groups. "keyed" gives each job a new key, and
+"clear" deletes one backlog.
 """
 
 import asyncio
 import contextlib
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import replace
 from functools import partial
-from itertools import repeat
+from itertools import count, repeat
 
 import uvloop
 
@@ -23,6 +25,7 @@ from kvorum_cli.commands.closed_loop import Samples, run_workers
 CLIENTS = 4
 TIMEOUT_SECONDS = 60
 GROUPS = 16
+CLEARED_JOBS = 20_000
 BACKLOG_PER_SECOND = 10_000
 """The jobs that "drain" adds for each second of its round, which no consumer can exhaust."""
 
@@ -31,6 +34,22 @@ async def _plain(queue: Queue) -> None:
     await queue.put("job")
     async with queue.take():
         pass
+
+
+async def _keyed(queue: Queue, numbers: Iterator[int]) -> None:
+    await queue.put("job", key=str(next(numbers)))
+    async with queue.take():
+        pass
+
+
+async def _clear(endpoints: str, job: Job, name: str) -> Measurement:
+    async with AsyncClient(endpoints, timeout=TIMEOUT_SECONDS) as kv:
+        queue, samples = kv.queue(name), Samples()
+        await queue.put_many(["job"] * CLEARED_JOBS)
+        before = Costs.until_now(job.servers)
+        await run_workers([iter([queue.clear])], job.seconds, (), samples)
+        costs = Costs.until_now(job.servers) - before
+        return replace(measurement_of(samples, costs), per_second=CLEARED_JOBS / costs.seconds)
 
 
 async def _take(queue: Queue) -> None:
@@ -84,6 +103,9 @@ async def _pipeline(kv: AsyncClient, source: Queue, target: Queue) -> None:
 
 
 async def _measure(endpoints: str, job: Job, names: list[str]) -> Measurement:
+    if job.operation == "clear":
+        return await _clear(endpoints, job, *names)
+    numbers = count()
     async with contextlib.AsyncExitStack() as stack:
         calls: list[Callable[[], Awaitable[None]]] = []
         queues = []
@@ -98,6 +120,8 @@ async def _measure(endpoints: str, job: Job, names: list[str]) -> Measurement:
                 await _fill(source, job)
                 queues.append(source)
                 calls.append(partial(_take, source))
+            elif job.operation == "keyed":
+                calls.append(partial(_keyed, source, numbers))
             elif targets:
                 calls.append(partial(_pipeline, kv, source, *targets))
             else:
