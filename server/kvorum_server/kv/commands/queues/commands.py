@@ -25,6 +25,7 @@ from kvorum_proto.wire.queue_keys import (
     HELD,
     LINE,
     NEVER,
+    OPTIONS,
     PAUSED,
     PAYLOAD,
     digits_of,
@@ -49,7 +50,8 @@ always exceeds an application's own timeout would be delivered indefinitely.
 """
 
 STATE_KINDS: Final[dict[int, tuple[bytes, ...]]] = {
-    ChangeJobs.ANY: (PAYLOAD, LINE, DELAYED, FAILED, DELIVERIES),  # a job may have lost any key
+    # A job may have lost any key.
+    ChangeJobs.ANY: (PAYLOAD, LINE, DELAYED, FAILED, DELIVERIES, HELD, OPTIONS),
     ChangeJobs.WAITING: (LINE,),
     ChangeJobs.RUNNING: (HELD,),
     ChangeJobs.DELAYED: (DELAYED,),
@@ -258,9 +260,16 @@ class Queues:
             self._check_locks(queue, job)
         jobs = Jobs(queue, self._leases)
         response = result.change_jobs
-        response.changed = sum(jobs.remove(job) if removes else jobs.retry(job) for job in chosen)
+        response.SetInParent()
+        for job in chosen:
+            if removes and found[job] == [PAYLOAD, LINE]:
+                # Most jobs of a backlog have no other keys, and looking for them doubles the cost.
+                queue.delete(LINE + job)
+                response.changed += queue.delete(PAYLOAD + job)
+            else:
+                response.changed += jobs.remove(job) if removes else jobs.retry(job)
         if len(found) == CHANGED_JOBS_MAX:
-            reached = int(found[-1], 16)
+            reached = int(next(reversed(found)), 16)
             response.first = first if removes else reached + 1
             response.last = reached - 1 if removes else last
 
@@ -287,17 +296,20 @@ def _may_crash(deliveries: int, options: StoredJob | None, deliveries_max: int) 
 
 def _next_ids(
     queue: StoredQueue, kinds: tuple[bytes, ...], first: int, last: int, *, newest_first: bool
-) -> list[bytes]:
-    """Return up to `CHANGED_JOBS_MAX` ids from `first` to `last` with a key under `kinds`."""
-    found: list[bytes] = []
+) -> dict[bytes, list[bytes]]:
+    """Return up to `CHANGED_JOBS_MAX` ids from `first` to `last` with a key under `kinds`, in
+    order. Each maps to the kinds of its keys.
+    """
+    found: dict[bytes, list[bytes]] = {}
     start, end = digits_of(first), digits_of(last + 1)
     for kind in kinds:
-        ids = islice(queue.ids(kind, start, end, reverse=newest_first), CHANGED_JOBS_MAX)
-        found = sorted({*found, *ids}, reverse=newest_first)[:CHANGED_JOBS_MAX]
+        for job in islice(queue.ids(kind, start, end, reverse=newest_first), CHANGED_JOBS_MAX):
+            found.setdefault(job, []).append(kind)
         # Shorten the next scans, which may have to step over many deleted rows.
-        if len(found) == CHANGED_JOBS_MAX:
-            start, end = (found[-1], end) if newest_first else (start, found[-1])
-    return found
+        if len(found) >= CHANGED_JOBS_MAX:
+            reached = sorted(found, reverse=newest_first)[CHANGED_JOBS_MAX - 1]
+            start, end = (reached, end) if newest_first else (start, reached + b"\x00")
+    return {job: found[job] for job in sorted(found, reverse=newest_first)[:CHANGED_JOBS_MAX]}
 
 
 def _is_in_state(queue: StoredQueue, job: bytes, state: int) -> bool:
