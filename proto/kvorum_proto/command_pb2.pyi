@@ -541,6 +541,26 @@ class AwaitJobResult(_message.Message):
     is_paused: bool
     def __init__(self, has_job: _Optional[bool] = ..., waiters: _Optional[int] = ..., has_ended: _Optional[bool] = ..., has_leftovers: _Optional[bool] = ..., is_paused: _Optional[bool] = ...) -> None: ...
 
+class AwaitTurn(_message.Message):
+    __slots__ = ("contender", "behind", "capacity", "wait_ms")
+    CONTENDER_FIELD_NUMBER: _ClassVar[int]
+    BEHIND_FIELD_NUMBER: _ClassVar[int]
+    CAPACITY_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    contender: bytes
+    behind: _containers.RepeatedScalarFieldContainer[bytes]
+    capacity: int
+    wait_ms: int
+    def __init__(self, contender: _Optional[bytes] = ..., behind: _Optional[_Iterable[bytes]] = ..., capacity: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class AwaitTurnResult(_message.Message):
+    __slots__ = ("has_turn", "is_gone")
+    HAS_TURN_FIELD_NUMBER: _ClassVar[int]
+    IS_GONE_FIELD_NUMBER: _ClassVar[int]
+    has_turn: bool
+    is_gone: bool
+    def __init__(self, has_turn: _Optional[bool] = ..., is_gone: _Optional[bool] = ...) -> None: ...
+
 class Delete(_message.Message):
     __slots__ = ("key", "previous", "finishes_job")
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1283,7 +1303,7 @@ class AuthState(_message.Message):
     def __init__(self, enabled: _Optional[bool] = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ..., removed_users: _Optional[_Iterable[_Union[User, _Mapping]]] = ...) -> None: ...
 
 class Query(_message.Message):
-    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "changes", "backup_header", "await_job", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
+    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "changes", "backup_header", "await_job", "await_turn", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
     class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         LINEARIZABLE: _ClassVar[Query.Consistency]
@@ -1307,6 +1327,7 @@ class Query(_message.Message):
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     BACKUP_HEADER_FIELD_NUMBER: _ClassVar[int]
     AWAIT_JOB_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_TURN_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STALENESS_MS_MAX_FIELD_NUMBER: _ClassVar[int]
     ASKED_AT_FIELD_NUMBER: _ClassVar[int]
@@ -1327,12 +1348,13 @@ class Query(_message.Message):
     changes: ChangesQuery
     backup_header: BackupHeaderQuery
     await_job: AwaitJob
+    await_turn: AwaitTurn
     consistency: Query.Consistency
     staleness_ms_max: int
     asked_at: int
     any_replica: bool
     origin: str
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJob, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: _Optional[bool] = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJob, _Mapping]] = ..., await_turn: _Optional[_Union[AwaitTurn, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: _Optional[bool] = ..., origin: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ("key", "revision", "rejects_hidden")
@@ -1516,7 +1538,7 @@ class ChangePage(_message.Message):
     def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., leases: _Optional[_Mapping[int, bytes]] = ...) -> None: ...
 
 class Result(_message.Message):
-    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time", "changes", "backup_header", "add_jobs", "claim", "await_job", "freeze", "end_job", "change_jobs")
+    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time", "changes", "backup_header", "add_jobs", "claim", "await_job", "freeze", "end_job", "change_jobs", "await_turn")
     ERROR_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
@@ -1549,6 +1571,7 @@ class Result(_message.Message):
     FREEZE_FIELD_NUMBER: _ClassVar[int]
     END_JOB_FIELD_NUMBER: _ClassVar[int]
     CHANGE_JOBS_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_TURN_FIELD_NUMBER: _ClassVar[int]
     error: Error
     put: PutResult
     delete: DeleteResult
@@ -1581,7 +1604,8 @@ class Result(_message.Message):
     freeze: FreezeResult
     end_job: EndJobResult
     change_jobs: ChangeJobsResult
-    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ..., changes: _Optional[_Union[ChangesResult, _Mapping]] = ..., backup_header: _Optional[bytes] = ..., add_jobs: _Optional[_Union[AddJobsResult, _Mapping]] = ..., claim: _Optional[_Union[ClaimResult, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJobResult, _Mapping]] = ..., freeze: _Optional[_Union[FreezeResult, _Mapping]] = ..., end_job: _Optional[_Union[EndJobResult, _Mapping]] = ..., change_jobs: _Optional[_Union[ChangeJobsResult, _Mapping]] = ...) -> None: ...
+    await_turn: AwaitTurnResult
+    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ..., changes: _Optional[_Union[ChangesResult, _Mapping]] = ..., backup_header: _Optional[bytes] = ..., add_jobs: _Optional[_Union[AddJobsResult, _Mapping]] = ..., claim: _Optional[_Union[ClaimResult, _Mapping]] = ..., await_job: _Optional[_Union[AwaitJobResult, _Mapping]] = ..., freeze: _Optional[_Union[FreezeResult, _Mapping]] = ..., end_job: _Optional[_Union[EndJobResult, _Mapping]] = ..., change_jobs: _Optional[_Union[ChangeJobsResult, _Mapping]] = ..., await_turn: _Optional[_Union[AwaitTurnResult, _Mapping]] = ...) -> None: ...
 
 class PutResult(_message.Message):
     __slots__ = ("revision", "previous", "key")

@@ -8,7 +8,7 @@ from types import CodeType
 
 from kvorum._kv import enclosing
 from kvorum._kv.fencing import Fencing
-from kvorum._recipes.locks import ownership, twins, wait_queue
+from kvorum._recipes.locks import ownership, twins
 from kvorum._recipes.locks.acquisition import Acquisition
 from kvorum._recipes.locks.hold import LockState
 from kvorum._recipes.locks.lock import Lock
@@ -16,6 +16,7 @@ from kvorum._recipes.locks.owner import Owner
 from kvorum._recipes.methods import RecipeMethods
 from kvorum._transactions.methods import TransactionMethods
 from kvorum._transactions.transactions import Transaction
+from kvorum_server.kv.turns import Turns
 from tests.lock_model.program import Program
 from tests.lock_model.scripts.execution import Script
 
@@ -48,10 +49,10 @@ class Mutant:
 
 MUTANTS = (
     Mutant(
-        "take_any_deletion_for_handover",
-        wait_queue.until_handover,
-        "is_rewritten and event.key == ahead",
-        "True",
+        "admit_waiter_behind_holder",
+        Turns.last_admitted,
+        "sorted(tokens)[capacity - 1] if len(tokens) >= capacity else AFTER_TOKENS",
+        "AFTER_TOKENS",
         Program,
         3,
         "enters out of turn|a held lock was freed",

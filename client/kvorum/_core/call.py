@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 SESSION_WINDOW_MAX = 4096
 """The limit on the unacknowledged commands of a session, unless the node sets a lower one."""
 
+WAITING_ARMS = ("await_job", "await_turn")
+"""The queries that can wait in a leader."""
+
 
 class Promise(Protocol):
     """The part of `asyncio.Future` that completes a call. `done` is also true if the caller has
@@ -155,9 +158,9 @@ class QueryCall(Call):
         return self.query.ByteSize()
 
     def shorten_wait(self, now: float) -> None:
-        """Deduct the time since the last attempt, or the call's start, from the wait for a job."""
+        """Deduct the time since the last attempt, or the call's start, from the query's wait."""
         waited_ms = int(1000 * (now - (self.sent_at or self.deadline - self.timeout)))
-        query = self.query.await_job  # no other call shares a query that waits
+        query = getattr(self.query, self.arm)  # no other call shares a query that waits
         query.wait_ms -= min(query.wait_ms, max(0, waited_ms))
 
     def start_over(self, error: wire.Error) -> None:

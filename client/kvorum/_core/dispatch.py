@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from kvorum._core.balancing import Balancer
 from kvorum._core.call import (
+    WAITING_ARMS,
     CommandCall,
     Outcome,
     QueryCall,
@@ -431,7 +432,7 @@ class Dispatcher:
                 if route.leader != link.address and route.target is link and not route.any_replica:
                     route.leader = link.address
                     self._log.info("the leader of group %d is %s", route.group, link.address)
-                if first.arm != "await_job":  # its wait would count as a delay of the response
+                if first.arm not in WAITING_ARMS:  # its wait would count as a delay of the response
                     route.record_log_time(link, replies.log_time, first.sent_at, now)
                 if route.opening is not None and route.opening.promise.done():
                     self._session_opened(route, replies.log_time)
@@ -449,7 +450,7 @@ class Dispatcher:
                 route.responded_at = now
 
     def _record_waiting(self, link: Link, numbers: Sequence[int], now: float) -> None:
-        """Record that the queries `numbers` wait for a job in the node of `link`."""
+        """Record that the queries `numbers` wait in the node of `link`."""
         self._waiting_links[link] = None
         for number in numbers:
             call = link.in_flight.pop(number, None) or link.waiting.get(number)

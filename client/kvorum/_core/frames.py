@@ -15,7 +15,7 @@ writes.
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
-from kvorum._core.call import CommandCall, Request
+from kvorum._core.call import WAITING_ARMS, CommandCall, Request
 from kvorum._core.link import Link
 from kvorum._core.route import Route
 from kvorum_proto.command_pb2 import LOCKED, Query
@@ -160,7 +160,7 @@ def _take_queries(
         call.queued = False
         if call.promise.done() or link in call.carriers:
             continue
-        if call.arm == "await_job":
+        if call.arm in WAITING_ARMS:
             call.shorten_wait(now)
         size_max -= call.query.ByteSize()
         ids.append(_carry(call, link, now))

@@ -1,6 +1,6 @@
 """Track a client's unfinished calls, and complete them with results or errors."""
 
-from kvorum._core.call import CommandCall, Request, response_lost
+from kvorum._core.call import WAITING_ARMS, CommandCall, Request, response_lost
 from kvorum._core.session import ClientSession
 from kvorum._errors import Busy, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 
@@ -44,7 +44,7 @@ class PendingCalls:
             self.withdraw(call)
             if call.session is not None:
                 call.session.finish(call.sequence)
-        elif any(link.waiting for link in call.carriers) and call.arm == "await_job":
+        elif any(link.waiting for link in call.carriers) and call.arm in WAITING_ARMS:
             self.withdrawn.append(call)
 
     def withdraw(self, call: CommandCall) -> None:

@@ -118,38 +118,3 @@ async def _reread(client: KeyValue, prefix: RecipeKey, limit: int) -> Mirror:
         with suppress(Unavailable, DeadlineExceeded):
             return await read_state(client, prefix, limit=limit)
         await asyncio.sleep(PAUSE_SECONDS)
-
-
-async def until_deleted(
-    client: KeyValue, first: bytes, last: bytes, revision: int, *, count: int = 1
-) -> bool:
-    """Wait for `count` deletions in `[first, last]` after `revision`, and return True.
-
-    Return False if the history was compacted; the caller must then read the range again.
-    """
-    end = last + b"\x00"
-    begin = revision + 1
-    with suppress(Compacted):
-        async with _watch(client, first, end, from_revision=begin, only="delete") as watch:
-            async for _ in watch:
-                count -= 1
-                if not count:
-                    return True
-    return False
-
-
-async def until_handover(client: KeyValue, ahead: bytes, own: bytes, revision: int) -> bool:
-    """Wait until one of the adjacent keys `ahead` and `own` is deleted after `revision`.
-
-    Return whether the lock was handed over to the waiter with the key `own`, which the holder
-    signals by rewriting `ahead` (see `wait_queue`). If the history was compacted, return False.
-    """
-    is_rewritten = False
-    with suppress(Compacted):
-        async with _watch(client, ahead, own + b"\x00", from_revision=revision + 1) as watch:
-            async for event in watch:
-                if event.kind == "delete":
-                    return is_rewritten and event.key == ahead
-                if event.key == ahead:
-                    is_rewritten = True
-    return False

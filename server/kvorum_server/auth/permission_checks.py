@@ -145,6 +145,8 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
             return _read(permissions, query.range.key, query.range.range_end)
         case "await_job":
             return _read(permissions, query.await_job.queue + HELD)
+        case "await_turn":
+            return _read(permissions, query.await_turn.contender)
         case "history":
             return _read(permissions, query.history.key, query.history.range_end)
         case "time":

@@ -13,7 +13,7 @@ import pytest
 from kvorum import AsyncClient, DeadlineExceeded, Locked
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import contend, participant
-from kvorum._recipes.mirror import mirrored, read_state, until_deleted
+from kvorum._recipes.mirror import mirrored, read_state
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._recipes.wait_timeout import WaitTimer
 from tests.kit.cluster import Cluster, reusable_cluster
@@ -47,7 +47,6 @@ async def test_mirror_shows_every_contender_change(client: RecipeClient) -> None
         assert await read_state(client, prefix, limit=1) == {first.key: b"one"}
         await first.leave()
         assert await anext(states) == {second.key: b"two"}
-        assert await until_deleted(client, first.key, second.key, second.token)
     await second.leave()
 
 
@@ -60,7 +59,6 @@ async def test_mirror_reloads_after_compaction(kv: AsyncClient, client: RecipeCl
         remaining = await contend(client.leases, prefix, ttl_ms=9000)
         await kv.compact(remaining.token)
         assert await anext(states) == {remaining.key: b""}
-    assert not await until_deleted(client, gone.key, gone.key, gone.token)
     await remaining.leave()
     assert remaining.is_held is False
 

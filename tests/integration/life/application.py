@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 
 from kvorum import TLS, AsyncClient, KvorumError, LockLost
-from kvorum_proto.levels import JOB_COMMANDS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, eventually
 
 LOCK = "leader"
@@ -81,7 +81,8 @@ class Application:
 
     async def advance(self) -> None:
         """Wait for a new fencing token and for new writes of each kind."""
-        before, token = self.progress, self._token
+        before = self.progress
+        token = self._token if await self._is_upgraded() else -1
         self._should_release = True
 
         async def has_advanced() -> bool:
@@ -102,7 +103,7 @@ class Application:
             assert set(done.values()) <= {b"1"}, f"a job ran twice: {done}"
             return all(b"{jobs}/done/%d" % job in done for job in range(1, progress.jobs + 1))
 
-        if await self._can_take_jobs():  # until then, the jobs must outlast every procedure
+        if await self._is_upgraded():  # until then, the jobs must outlast every procedure
             await eventually(jobs_are_done, f"the first {progress.jobs} jobs are done")
         await self._view.wait_for()
         assert int(self._view["data/reports"].value) >= progress.reports
@@ -118,9 +119,10 @@ class Application:
             if task.done():
                 task.result()
 
-    async def _can_take_jobs(self) -> bool:
+    async def _is_upgraded(self) -> bool:
+        """Return whether the feature level allows locks and the taking of jobs."""
         await self._kv.get("{jobs}/last")  # a changed level precedes the response
-        return self._kv._caller.dispatcher.directory.level >= JOB_COMMANDS_LEVEL
+        return self._kv._caller.dispatcher.directory.level >= FEATURE_LEVEL
 
     async def _number(self, key: str) -> int:
         item = await self._kv.get(key)
@@ -132,14 +134,20 @@ class Application:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _hold_lock(self) -> None:
+        if not await self._is_upgraded():
+            await self._report()
+            return
         async with self._kv.lock(LOCK, ttl=LONG_TTL) as lock:
             assert lock.token > self._token, "the fencing token has fallen"
             self._token = lock.token
             self._should_release = False
             while not (self._should_release or self._is_stopping):
-                await self._kv.put("data/reports", str(self._progress.reports + 1))
-                self._progress.reports += 1
+                await self._report()
                 await asyncio.sleep(PAUSE_SECONDS)
+
+    async def _report(self) -> None:
+        await self._kv.put("data/reports", str(self._progress.reports + 1))
+        self._progress.reports += 1
 
     async def _count(self) -> None:
         count = await self._kv.counter("count").add(1)
@@ -163,7 +171,7 @@ class Application:
             transaction.increment(b"{jobs}/done/" + job.value)
             transaction.finish(job)
 
-        if not await self._can_take_jobs():
+        if not await self._is_upgraded():
             return
         queue = self._kv.queue("jobs", ttl=JOB_TTL)
         with suppress(TimeoutError, LockLost):

@@ -98,10 +98,14 @@ class Load:
 
     async def lock(self) -> None:
         """Increment a shared counter with a get and a put, which only the lock makes atomic."""
-        async with self.kv.lock("lock", ttl=TIMEOUT_SECONDS) as lock:
-            number = number_in(await self.kv.get("locked")) + 1
-            await self.kv.put("locked", str(number))
-            self.locked.append((number, lock.token))
+        try:
+            async with self.kv.lock("lock", ttl=TIMEOUT_SECONDS) as lock:
+                number = number_in(await self.kv.get("locked")) + 1
+                await self.kv.put("locked", str(number))
+                self.locked.append((number, lock.token))
+        except kvorum.InvalidRequest as error:
+            if self.locked or "feature level" not in str(error):
+                raise
 
     async def lease(self) -> None:
         """Attach a key to a new lease, and check that revoking the lease deletes the key."""

@@ -157,7 +157,7 @@ def cancel(harness, caller):
 
 
 def time_out_ahead(harness):
-    """Start a caller behind a waiter that then times out, which must not count as a handover."""
+    """Start a caller behind a waiter that then times out, which must not pass the lock on."""
     lock = harness.choose_unacquired("write")
     if not harness.is_exclusive("write"):  # the next caller could make a second `acquire()`
         lock = harness.new_lock("write")

@@ -31,6 +31,7 @@ from tests.simulator.mutants import (
     starvation,
     state,
     transactions,
+    waiters,
     watches,
 )
 from tests.simulator.mutants import consensus as agreement
@@ -206,12 +207,6 @@ MUTANTS = (
     Mutant(
         recipes.release_reentrant_lock_early,
         "kazoo#291",
-        profiles.working_cluster,
-        scenario="lock",
-    ),
-    Mutant(
-        recipes.acquire_without_recheck,
-        "ZooKeeper's recipe of a lock, step 5",
         profiles.working_cluster,
         scenario="lock",
     ),
@@ -415,6 +410,43 @@ MUTANTS = (
         "readers under load",
     ),
     Mutant(cuts.read_past_shared_increment, "design: reads", profiles.slow_decisions, "accounts"),
+    # Waiting for a lock
+    Mutant(
+        waiters.skip_check_on_arrival,
+        "design: waiting for a lock",
+        profiles.working_cluster,
+        "turns",
+    ),
+    Mutant(
+        waiters.wake_only_first_waiter,
+        "design: waiting for a lock",
+        profiles.working_cluster,
+        "turns",
+    ),
+    Mutant(
+        waiters.grant_turn_without_key,
+        "design: waiting for a lock",
+        profiles.working_cluster,
+        "turns",
+    ),
+    Mutant(
+        waiters.ignore_second_prefix,
+        "design: waiting for a lock",
+        profiles.working_cluster,
+        "turns",
+    ),
+    Mutant(
+        waiters.skip_holders_in_next_scan,
+        "design: waiting for a lock",
+        profiles.working_cluster,
+        "turns",
+    ),
+    Mutant(
+        waiters.ignore_deletion_without_request,
+        "design: waiting for a lock",
+        profiles.working_cluster,
+        "turns",
+    ),
     # Queues
     Mutant(queues.claim_while_paused, "design: queues", profiles.working_cluster, "groups"),
     Mutant(queues.unblock_failed_job, "design: queues", profiles.working_cluster, "groups"),

@@ -13,7 +13,6 @@ from kvorum._kv.renewal import RENEWALS_PER_TTL, KeptAliveLease
 from kvorum._recipes.contender import Contender
 from kvorum._recipes.locks.hold import Hold
 from kvorum._recipes.locks.lock import Lock
-from kvorum._recipes.locks.wait_queue import WaitQueue
 
 DAY_SECONDS = 86_400.0
 
@@ -27,16 +26,6 @@ def release_reentrant_lock_early(patch: pytest.MonkeyPatch) -> None:
         return await original(self, hold, error)
 
     patch.setattr(Lock, "_release", release)
-
-
-def acquire_without_recheck(patch: pytest.MonkeyPatch) -> None:
-    """A waiter takes the lock when its predecessor leaves, even if that one was only waiting."""
-
-    async def advance(self: WaitQueue, contender: Contender, ahead: list[bytes]) -> None:
-        if len(ahead) >= self._capacity:
-            await self._until_left(ahead, contender.token, contender)
-
-    patch.setattr(WaitQueue, "_advance", advance)
 
 
 def acquire_with_expired_lease(patch: pytest.MonkeyPatch) -> None:

@@ -36,6 +36,7 @@ from tests.simulator.scenarios.reverting import Reverting
 from tests.simulator.scenarios.run import Scenario, ScenarioRun, report_of
 from tests.simulator.scenarios.sharing import Sharing
 from tests.simulator.scenarios.sustained import report_of_load
+from tests.simulator.scenarios.taking_turns import TakingTurns
 from tests.simulator.scenarios.watching import Watching
 from tests.simulator.scenarios.working import Working
 from tests.simulator.simulation import Report
@@ -64,18 +65,20 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "retries": Retrying,
     "revert": Reverting,
     "shared locks": Sharing,
+    "turns": TakingTurns,
     "watching": Watching,
 }
 
 
 def at_highest_level(options: Options) -> Options:
-    """Start at the feature level that consumers of queues require."""
+    """Start at the feature level that locks and the consumers of queues require."""
     return replace(options, config=replace(options.config, initial_level=0))
 
 
 QUEUE_SCENARIOS = ("batches", "groups", "job keys", "pipeline", "queue", "retries")
+LOCK_SCENARIOS = ("counters", "election", "fencing", "lock", "shared locks", "turns")
 ADAPTERS: dict[str, Profile] = {
-    **dict.fromkeys(QUEUE_SCENARIOS, at_highest_level),
+    **dict.fromkeys(QUEUE_SCENARIOS + LOCK_SCENARIOS, at_highest_level),
     "etcd": options_for_etcd,
 }
 UNDER_LOAD = {

@@ -15,9 +15,6 @@ from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._types import Bytes
 
 PERMITS_MAX = 500
-WAITER_COST_MAX = 3200
-"""Limits the waiters in the cluster times the permits, because each watches two keys per permit."""
-ADMITTED_MIN = 32
 
 
 class Semaphore:
@@ -40,9 +37,8 @@ class Semaphore:
         if not 1 <= permits <= PERMITS_MAX:
             raise InvalidRequest(f"permits is {permits}; it must be from 1 to {PERMITS_MAX}")
         prefix = client.prefix_of("semaphore", name)
-        admitted_max = min(max(WAITER_COST_MAX // permits, ADMITTED_MIN), ADMITTED_SHARED_MAX)
         self._queue = WaitQueue(
-            client, prefix, [prefix], capacity=permits, admitted_max=admitted_max
+            client, prefix, [prefix], capacity=permits, admitted_max=ADMITTED_SHARED_MAX
         )
         self._name = name
         self._permits = permits

@@ -7,7 +7,7 @@ the wire format of ``Replies``).
 
 An overloaded node rejects requests with BUSY before it executes them. Lease renewals are accepted
 up to twice the limit on requests in flight. A query that waits for a job does not count as in
-flight, and has its own limits (see ``replica/job_waiters.py``).
+flight, and has its own limits (see ``replica/waiters.py``).
 
 If a client receives its replies too slowly, the node postpones that client's read requests. If the
 unsent replies exceed ``client_outbox_bytes_max``, the node closes the stream.

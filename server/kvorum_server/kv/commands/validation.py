@@ -55,6 +55,7 @@ from kvorum_server.kv.commands.locks import deleted_keys
 from kvorum_server.kv.commands.queues.stored import is_id
 from kvorum_server.kv.rejection import Rejection, check_token, duplicate_key
 from kvorum_server.kv.sessions.request_ids import check_request
+from kvorum_server.kv.versions.queue_index import stem_of
 from kvorum_server.state_machine import CATALOG_COMMANDS, SEQUENTIAL_DIGITS
 from kvorum_server.types import TO_THE_END
 
@@ -76,6 +77,8 @@ VALIDATED_READS_MAX: Final = 1 << 18
 many as fit in the client library's largest request (2 MiB).
 """
 
+CAPACITY_MAX: Final = 1024
+"""The limit on the holders of a semaphore, which a check of its waiters reads in one step."""
 DELAY_MS_MAX: Final = 1 << 48
 JOB_SUFFIX_BYTES: Final = 40
 """The most that a key of a job adds to its queue's prefix, apart from a group or key."""
@@ -311,6 +314,23 @@ class Validator:
             raise _invalid("the ids of jobs must not be negative")
         if command.action not in ACTIONS or command.state not in STATES:
             raise Rejection(ErrorCode.MALFORMED, "the action or the state of the jobs is unknown")
+
+    def check_wait(self, query: Query) -> None:
+        if query.HasField("await_job"):
+            self.check_queue(query.await_job.queue)
+            return
+        wanted = query.await_turn
+        self._key(wanted.contender)
+        # Permissions apply to the stem, and so cover `behind` too.
+        stem = stem_of(wanted.contender)
+        if not stem or queue_of(stem) or not is_id(wanted.contender[-DIGITS:]):
+            raise _invalid("the contender must be a key of a lock, and end with its token")
+        if not 1 <= len(wanted.behind) <= 2 or any(stem_of(one) != stem for one in wanted.behind):
+            raise _invalid("behind must have one or two key prefixes of the contender's lock")
+        for prefix in wanted.behind[:]:
+            self._key(prefix)
+        if not 1 <= wanted.capacity <= CAPACITY_MAX:
+            raise _invalid(f"the capacity is {wanted.capacity}; it must be 1 to {CAPACITY_MAX}")
 
     def check_queue(self, queue: bytes, name_bytes: int = 0) -> None:
         """Validate the prefix of a queue, whose keys may contain a name of `name_bytes`."""

@@ -1,24 +1,10 @@
-"""A holder that had to wait passes its lock to the next waiter, which then needs no read."""
+"""A lock passes to its waiters in order."""
 
 import asyncio
 
 import pytest
 
-from kvorum._recipes.locks.wait_queue import WaitQueue
 from tests.simulator.scenarios.process_cluster import run_client
-
-
-@pytest.fixture
-def readers(monkeypatch):
-    """The tokens of the waiters that have read the queue."""
-    tokens, read = [], WaitQueue._read_predecessors
-
-    def recording(self, contender):
-        tokens.append(contender.token)
-        return read(self, contender)
-
-    monkeypatch.setattr(WaitQueue, "_read_predecessors", recording)
-    return tokens
 
 
 async def line_up(kv, count):
@@ -36,10 +22,9 @@ async def line_up(kv, count):
 
 
 @pytest.mark.parametrize("namespace", [None, "team"])
-def test_only_the_first_waiter_reads(readers, namespace):
+def test_each_release_admits_the_next_waiter(namespace):
     async def program(kv):
         holder, waiters = await line_up(kv, 3)
-        first_token = holder.token
         for position, (lock, acquiring) in enumerate(waiters):
             await holder.release()
             await acquiring
@@ -47,7 +32,6 @@ def test_only_the_first_waiter_reads(readers, namespace):
             assert not any(task.done() for _, task in waiters[position + 1 :])
             holder = lock
         await holder.release()
-        assert readers == [first_token]
         assert not await holder.locked()
 
     run_client(program, namespace=namespace)

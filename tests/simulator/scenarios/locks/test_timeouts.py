@@ -139,9 +139,9 @@ def test_permits_of_one_semaphore_object_share_the_limit_of_waiters() -> None:
             async with AsyncExitStack() as stack:
                 for _ in range(100):
                     await stack.enter_async_context(semaphore.permit())
-                waiters = asyncio.gather(*(work() for _ in range(50)))
+                waiters = asyncio.gather(*(work() for _ in range(530)))
                 await asyncio.sleep(1)
-                assert len(await kv.locks("api")) == 100 + 32
+                assert len(await kv.locks("api")) == 100 + 512
             tokens = await waiters
             assert tokens == sorted(set(tokens))
 

@@ -356,7 +356,7 @@ def test_replicas_agree_whatever_clients_store_in_a_queue(commands):
             leader.wall_us = follower.wall_us = NOW_US + 1000 * number
             assert leader.do(command) == follower.do(command)
             follower.restart()
-            leader.machine.queues.search.take_changed()
+            leader.machine.queue_index.take_changed()
             leader.machine.queues.search.available(QUEUE, leader.wall_us // 1000, 10)
     assert leader.rows() == follower.rows()
     leader.machine.check_invariants()

@@ -7,7 +7,8 @@ from kvorum_proto.command_pb2 import Query, Submission, TransactionPart
 from kvorum_proto.wire.queue_keys import LINE, STEM
 from kvorum_server.events import Abandoned, Disconnected, Queried, Stopping
 from kvorum_server.multigroup.tick_skipper import is_idle
-from kvorum_server.replica.job_waiters import CONNECTION_WAITERS_MAX, OFFER_MS
+from kvorum_server.replica.awaited_queue import OFFER_MS
+from kvorum_server.replica.waiters import CONNECTION_WAITERS_MAX
 from tests.simulator.world.engine import SimulatedEngine
 from tests.unit.server.kv.queue_setup import PAUSE, QUEUE, RESUME, add, claim, key
 from tests.unit.server.multigroup.manager_setup import CLIENT, CONFIG, GROUP, alone, put, trio

@@ -1,4 +1,4 @@
-"""Finds the jobs that a claim would get, for claims and for ``replica/job_waiters.py``."""
+"""Finds the jobs that a claim would get, for claims and for ``replica/awaited_queue.py``."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -124,14 +124,6 @@ class JobSearch:
             if is_id(due):
                 return int(due, 16)
         return 0
-
-    def take_changed(self) -> dict[bytes, None] | None:
-        """Return the queues whose keys have changed since the last call, or None if unknown."""
-        return self._versions.queue_index.take_changed()
-
-    def stop_tracking(self) -> None:
-        """Record no changes until the next call of ``take_changed``."""
-        self._versions.queue_index.changed = None
 
     @property
     def lock_releases(self) -> int:
