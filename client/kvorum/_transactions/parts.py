@@ -8,6 +8,7 @@ Each read is recorded with its revision, so that the commit can detect conflicts
 Writes are buffered until the commit, and later reads of the same transaction see them.
 """
 
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
@@ -306,13 +307,9 @@ class Parts:
 
     def by_group(self, table: RoutingTable) -> dict[int, TransactionPart]:
         """Return the transaction's reads and writes for each group, ordered by group."""
-        parts: dict[int, TransactionPart] = {}
-
-        def part_of(group: int) -> TransactionPart:
-            return parts.setdefault(group, TransactionPart())
-
+        parts: defaultdict[int, TransactionPart] = defaultdict(TransactionPart)
         for key, revision in self._reads.items():
-            part_of(table.group_of(key)).reads.add(key=key, mod_revision=revision)
+            parts[table.group_of(key)].reads.add(key=key, mod_revision=revision)
         for scanned in self._scans:
             if (consumed := scanned.range()) is None:
                 continue
@@ -322,14 +319,14 @@ class Parts:
                 if start <= key and (range_end == TO_THE_END or key < range_end):
                     counts[table.group_of(key)] += 1
             for group, count in counts.items():
-                part_of(group).scans.add(
+                parts[group].scans.add(
                     key=start,
                     range_end=range_end,
                     revision=self._revisions[group],
                     count=count,
                 )
         for key, write in self.writes.items():
-            operation = part_of(table.group_of(key)).writes.add()
+            operation = parts[table.group_of(key)].writes.add()
             write_operation(operation, write)
             if isinstance(write, KeepingPut):
                 operation.put.ignore_lease = True
@@ -338,7 +335,7 @@ class Parts:
             elif ttl := _first_ttl(write):
                 operation.increment.ttl_ms = as_ttl_ms(ttl)
         for queue, value, options in self.jobs:
-            part = part_of(table.group_of(queue))
+            part = parts[table.group_of(queue)]
             part.writes.add(put=job_put(queue, value, options))
             part.shares_appends = True
         return dict(sorted(parts.items()))
