@@ -8,6 +8,7 @@
     python -m bench fences         CPU time of writes in a lock's block, relative to plain writes
     python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
     python -m bench remembered     puts and memory with --keys remembered job keys, and a tenth
+    python -m bench waiters        the hand-over of a lock with 1,000 waiters, relative to 100
     python -m bench idle           writes per plain and delayed job, with --clients idle workers
     python -m bench partitions     shared counters, scans and transfers on four partitions
     python -m bench scaling        the estimated capacity of nine nodes, relative to three
@@ -64,6 +65,7 @@ from bench import (
     scaling,
     storage,
     transactions,
+    waiters,
 )
 from bench.load import KEY_COUNT
 from bench.machine import describe
@@ -116,6 +118,7 @@ BENCHMARKS = {
     "remembered": remembered,
     "restore": restore,
     "scaling": scaling,
+    "waiters": waiters,
 }
 """The module whose docstring describes each benchmark."""
 
@@ -184,6 +187,12 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             results = await remembered.measure(directory, options.keys, rounds, _log)
         case "restore":
             results = await restore.measure(directory, options.keys, rounds, _log)
+        case "waiters":
+            results = await waiters.measure(directory, seconds, rounds, _log)
+        case "scaling" if options.baseline:
+            results = await scaling.against_revision(
+                directory, seconds, rounds, options.baseline, _log
+            )
         case "scaling":
             results = await scaling.measure(directory, seconds, rounds, _log)
         case "history":

@@ -28,6 +28,8 @@ CLIENTS = {
 ROWS = (
     *(replace(row, name=f"{row.name}-asyncio", setup="asyncio") for row in library.CLIENT_ROWS),
     *(replace(row, name=f"{row.name}-blocking", setup="blocking") for row in recipes.BASIC_ROWS),
+    Row("permits-8", "permits", 8, "blocking"),
+    Row("readers-8", "readers", 8, "blocking"),
     *etcd_api.GO_ROWS,
 )
 

@@ -3,6 +3,7 @@
 Only the API of release 0.5 is used, so that this release can be the baseline.
 """
 
+import random
 from functools import cached_property
 
 from bench.blocking import data
@@ -10,6 +11,7 @@ from kvorum import BlockingTransaction, Client
 
 FENCE_TTL_SECONDS = 600
 TAGS_MAX = 1000
+PERMITS = 2
 
 
 class Workloads:
@@ -43,6 +45,16 @@ class Workloads:
 
     def contended(self) -> None:
         with self._kv.lock(data.SHARED_LOCK):
+            pass
+
+    def permits(self) -> None:
+        with self._kv.semaphore(data.SHARED_LOCK, permits=PERMITS).permit():
+            pass
+
+    def readers(self) -> None:
+        """Acquire a read-write lock, in a quarter of the calls for writing."""
+        lock = self._kv.read_write_lock(data.SHARED_LOCK)
+        with lock.write() if random.random() < 0.25 else lock.read():
             pass
 
     def failed_try(self) -> None:
