@@ -30,7 +30,7 @@ DOCS_READY    := $(DOCS_VENV)/.installed
 APP_SERVERS   := build/app-servers
 ETCD_CLIENTS  := build/etcd-clients
 SOURCES       := $(shell find client server cli proto -name '*.py')
-NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
+NODE_SOURCES  := $(shell find client server proto -type f -not -name '*.pyc')
 BUILD_INPUTS  := $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_SOURCES)
 # The dependencies of tools/build/hatch_build.py, for a build without isolation.
 BUILD_TOOLS   := hatchling mypy setuptools types-protobuf
@@ -40,7 +40,7 @@ PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
 FLOOD_TESTS   := tests/integration/capacity/test_grpc_bounds.py
 SCENARIOS     := tests/simulator/scenarios
-CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract
+CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/unit/client tests/scripts tests/contract
 PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/power_loss tests/deploy tests/soak tests/unit docs/examples
 # `make test` collects only these paths, which cover each main mechanism, and omits the tests marked slow.
 # CI collects all paths, so a new file needs no entry here.
@@ -105,13 +105,13 @@ $(COMPILER): $(SERVER)
 	  --constraint requirements/dev.txt $(BUILD_TOOLS))
 	@touch $@
 
-# The server and protocol packages come from a wheel; client and CLI from the editable installation.
+# The server, the client and the protocol come from a wheel; the CLI from the editable installation.
 # A build without compiled modules is not marked as done, so that the next run tries again.
 $(BUILT): $(BUILD_INPUTS) | $(COMPILER)
 	@rm -rf $(COMPILED).new
 	@KVORUM_COMPILE=$(or $(filter required,$(KVORUM_COMPILE)),1) $(BIN)/python -m hatchling build -t wheel -d $(COMPILED).new
 	@$(BIN)/python -m zipfile -e $(COMPILED).new/*.whl $(COMPILED).new
-	@cd $(COMPILED).new && rm -rf *.whl *.dist-info kvorum kvorum_cli kvorum_pytest
+	@cd $(COMPILED).new && rm -rf *.whl *.dist-info kvorum_cli kvorum_pytest
 	@rm -rf $(COMPILED) && mv $(COMPILED).new $(COMPILED)
 	@! ls $(COMPILED)/*.so >/dev/null 2>&1 || touch $@
 
@@ -218,7 +218,7 @@ clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compile
 install: $(INSTALLED) ## Install kvorum and the development tools into .venv
 
 .PHONY: build
-build: $(BUILT) ## Compile the server's core into .venv/compiled, where 'make up' finds it
+build: $(BUILT) ## Compile the core of the server and the client into .venv/compiled, where 'make up' finds it
 	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
 
 .PHONY: app-servers
@@ -227,9 +227,9 @@ app-servers: $(APP_SERVERS)/.installed ## Install Django, gunicorn, uWSGI, Celer
 .PHONY: etcd-clients
 etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clients of etcd for tests/etcd
 
-# mypyc changes the semantics of some Python constructs. The client and CLI are never compiled.
+# mypyc changes the semantics of some Python constructs.
 .PHONY: compiled
-compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simulator tests on the compiled core
+compiled: $(INSTALLED) build ## Run the unit, script, contract and simulator tests on the compiled core
 	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" $(CORE_TESTS) $(ARGS)
 
 .PHONY: uncompiled

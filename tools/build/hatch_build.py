@@ -1,4 +1,4 @@
-"""A Hatch build hook that compiles the server's core modules into the wheel.
+"""A Hatch build hook that compiles the core modules into the wheel.
 
 ``build_core.py`` compiles them with mypyc, if ``KVORUM_COMPILE`` is ``1`` or ``required``. The
 sources stay in the wheel, so with ``1`` the same modules run interpreted if compilation fails. With
@@ -18,7 +18,7 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-SOURCES = ("server/kvorum_server", "proto/kvorum_proto")
+SOURCES = ("client/kvorum", "server/kvorum_server", "proto/kvorum_proto")
 TOOLS = ("mypy", "setuptools", "types-protobuf")
 """The build dependencies, pinned to the tested versions in requirements/dev.txt."""
 MACHINES = ("x86_64", "aarch64", "arm64")
@@ -32,7 +32,7 @@ class CannotCompile(Exception):
 
 
 class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
-    """The Hatch build hook that compiles the server's core modules with mypyc."""
+    """The Hatch build hook that compiles the core modules with mypyc."""
 
     def dependencies(self) -> list[str]:
         """Return the additional build dependencies; none if compilation is off or impossible."""

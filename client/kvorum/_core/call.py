@@ -10,8 +10,7 @@ same session id and sequence number. Without such a result, the caller gets `Unk
 """
 
 import math
-from copy import copy
-from typing import TYPE_CHECKING, Any, Protocol, Self
+from typing import TYPE_CHECKING, Any, Protocol
 
 from kvorum._core.results import SESSION_OPEN, Decoder, OpenedSession
 from kvorum._core.session import ClientSession, first_sequence
@@ -123,12 +122,6 @@ class Call:
 
     def drop_carrier(self, link: Link) -> None:
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
-
-    def settled_copy(self) -> Self:
-        """Return a completed copy, which absorbs a late response while the original is resent."""
-        settled = copy(self)
-        settled.drop_promise()
-        return settled
 
     def drop_promise(self) -> None:
         self.promise = Outcome()
@@ -261,6 +254,16 @@ class CommandCall(Call):
         assert self.sequence == 0, "the call belongs to a session"
         self.encoded = self.batch.SerializeToString()
         self.repeatable = repeatable
+
+    def settled_copy(self) -> CommandCall:
+        """Return a completed copy, which absorbs a late response while the original is resent."""
+        decoder = Decoder(self.arm, self.decode, request=self.request)
+        settled = CommandCall(
+            self.route, self.batch, decoder, self.promise, self.deadline, self.timeout
+        )
+        settled.sent_at, settled.carriers = self.sent_at, self.carriers
+        settled.drop_promise()
+        return settled
 
     def leave_session(self) -> None:
         """Prepare for a retry in a new session, which cannot detect an earlier attempt."""

@@ -11,7 +11,7 @@ hangs still responds to pings.
 import enum
 from collections.abc import Container, Iterable
 
-from kvorum._core.call import Request
+from kvorum._core.call import CommandCall, Request
 from kvorum._core.node_health import NodeHealth
 from kvorum_proto.runtime.backoff import backoff
 
@@ -24,7 +24,7 @@ It equals the shortest default election timeout. Trying earlier would be useless
 leader would not have been replaced yet.
 """
 WAITING_SILENCE_SECONDS = 4.0
-"""The same for a query that waits for a job, about which the node reports every 2 seconds."""
+"""The same for a query that waits in the leader, about which the node reports every 2 seconds."""
 ROUND_TRIP_SECONDS_MAX = 1.0
 PING_SECONDS = 2.0
 """How long a suspect node may be silent before the client pings it. If the node responds, the
@@ -123,7 +123,7 @@ class Link:
         """Requests with higher ids must see `revisions_min`, by group (see `rollbacks.py`)."""
         self.in_flight: dict[int, Request] = {}
         self.waiting: dict[int, Request] = {}
-        """The queries that wait in the node for a job. They are not in `in_flight`."""
+        """The queries that wait in the node for a job or a lock. They are not in `in_flight`."""
 
     def __repr__(self) -> str:
         return f"<Link {self.address} {self.state.name}>"
@@ -235,7 +235,7 @@ class Link:
             if call in calls:
                 self.in_flight[number] = self.waiting.pop(number)
 
-    def disown(self, call: Request) -> None:
+    def disown(self, call: CommandCall) -> None:
         """Discard any later response to `call` on this connection."""
         for number, carried in self.in_flight.items():
             if carried is call:
@@ -259,5 +259,5 @@ class Link:
 
 
 def shortest_overload_delay(links: Iterable[Link], now: float) -> float:
-    opening = (link for link in links if link.state is LinkState.OPENING)
+    opening = [link for link in links if link.state is LinkState.OPENING]
     return min((link.overload_delay(now) for link in opening), default=0.0)

@@ -484,6 +484,7 @@ def test_rejected_credentials_report_unknown_outcome_only_for_sent_writes() -> N
     assert isinstance(error_of(read), Unauthenticated)
 
 
+@pytest.mark.interpreted
 def test_calls_expiring_together_fail_in_submission_order() -> None:
     notified: list[int] = []
 

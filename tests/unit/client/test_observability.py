@@ -215,7 +215,9 @@ with kv.transaction():  # starts the event loop
 {interrupted}
 """
     output = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30)
-    assert output.startswith(f"dispatch cannot connect to {UNREACHABLE}")
+    module, _, message = output.partition(" ")
+    assert module in ("dispatch", "pump")  # a compiled module has no frames
+    assert message.startswith(f"cannot connect to {UNREACHABLE}")
 
 
 def test_child_can_log_after_a_fork_during_a_slow_log_write() -> None:

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tools.build.build_core import MODULES
+from tools.build.build_core import CLIENT_MODULES, SERVER_MODULES
 
 pytestmark = pytest.mark.interpreted
 
-SERVER = Path(__file__).resolve().parents[3] / "server/kvorum_server"
+ROOT = Path(__file__).resolve().parents[3]
+MODULES = [f"client/{one}" for one in CLIENT_MODULES] + [f"server/{one}" for one in SERVER_MODULES]
 
 
 def functions_of(source: str) -> list[ast.FunctionDef]:
@@ -20,9 +21,9 @@ def functions_of(source: str) -> list[ast.FunctionDef]:
 def test_compiled_functions_have_no_union_assignments() -> None:
     """mypyc treats such an assignment as a type alias and silently omits it."""
     aliases = [
-        f"{module}.py:{node.lineno}"
+        f"{module}:{node.lineno}"
         for module in MODULES
-        for function in functions_of((SERVER / f"{module}.py").read_text(encoding="utf-8"))
+        for function in functions_of((ROOT / module).read_text(encoding="utf-8"))
         for node in ast.walk(function)
         if isinstance(node, ast.Assign)
         and re.fullmatch(r"[A-Z][a-z]\w*( \| \w+)+", ast.unparse(node.value))
@@ -36,7 +37,7 @@ def test_compiled_generator_expressions_do_not_rely_on_laziness() -> None:
     consumers |= {"tuple", "frozenset", "OrderedDict", "fromkeys"}
     kept = []
     for module in MODULES:
-        nodes = list(ast.walk(ast.parse((SERVER / f"{module}.py").read_text(encoding="utf-8"))))
+        nodes = list(ast.walk(ast.parse((ROOT / module).read_text(encoding="utf-8"))))
         consumed = {node.value for node in nodes if isinstance(node, ast.Starred)} | {
             argument
             for node in nodes
@@ -44,16 +45,16 @@ def test_compiled_generator_expressions_do_not_rely_on_laziness() -> None:
             for argument in node.args
         }
         generators = {node for node in nodes if isinstance(node, ast.GeneratorExp)}
-        kept += [f"{module}.py:{node.lineno}" for node in generators - consumed]
+        kept += [f"{module}:{node.lineno}" for node in generators - consumed]
     assert not kept
 
 
 def test_compiled_modules_have_no_slice_that_can_end_before_its_start():
     """Compiled code raises SystemError for `data[2:-2]` if `data` has fewer than four bytes."""
     found = [
-        f"{module}.py:{node.lineno}"
+        f"{module}:{node.lineno}"
         for module in MODULES
-        for node in ast.walk(ast.parse((SERVER / f"{module}.py").read_text(encoding="utf-8")))
+        for node in ast.walk(ast.parse((ROOT / module).read_text(encoding="utf-8")))
         if isinstance(node, ast.Slice) and node.lower and isinstance(node.upper, ast.UnaryOp)
         if ast.unparse(node) != "PREFIX_BYTES:-REVISION.size"  # each history row has both parts
     ]

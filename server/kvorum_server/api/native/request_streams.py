@@ -6,8 +6,8 @@ sent together. Their results are already encoded and are not decoded here (``Enc
 the wire format of ``Replies``).
 
 An overloaded node rejects requests with BUSY before it executes them. Lease renewals are accepted
-up to twice the limit on requests in flight. A query that waits for a job does not count as in
-flight, and has its own limits (see ``replica/waiters.py``).
+up to twice the limit on requests in flight. A query that waits in the leader does not count as
+in flight, and has its own limits (see ``replica/waiters.py``).
 
 If a client receives its replies too slowly, the node postpones that client's read requests. If the
 unsent replies exceed ``client_outbox_bytes_max``, the node closes the stream.
@@ -195,7 +195,7 @@ class RequestStreams:
             requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max
         )
         self._waiting: dict[int, set[int]] = {}
-        """The ids of the queries that wait for a job, by stream."""
+        """The ids of the queries that wait in the leader, by stream."""
         self._has_many_replies = False
         self.engine_is_behind = False
         """Whether rows accumulate faster than they are flushed. If so, all commands except lease
