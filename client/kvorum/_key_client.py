@@ -28,7 +28,7 @@ from kvorum._io.relays import Relays
 from kvorum._io.tracing import SpanTarget
 from kvorum._kv.fence_locks import end_kept_locks
 from kvorum._kv.key_value import KeyValue
-from kvorum._operations import as_seconds
+from kvorum._operations import as_seconds, as_timeout
 from kvorum._options import Balancing, Transport
 from kvorum._types import Bytes, Duration
 from kvorum_proto.net.endpoints import Endpoint
@@ -85,11 +85,11 @@ class KeyClient(KeyValue):
             login = None
         else:
             parsed = endpoints_of(endpoints, self._variables)
-            target = _ClusterAddress(parsed, cluster_id or b"", tls_of(tls, self._variables))
+            target = _ClusterAddress(parsed, bytes(cluster_id or b""), tls_of(tls, self._variables))
             login = login_of(user, password, token, self._variables, password_file)
         caller_type = self._caller_type(namespace)
         environment = self._environment
-        seconds = timeout
+        seconds = as_timeout(timeout)
 
         def caller_for(target: _ClusterAddress, login: Login | None) -> Caller:
             relays = Relays()
@@ -97,7 +97,7 @@ class KeyClient(KeyValue):
                 target.endpoints,
                 timeout=seconds,
                 cluster_id=target.cluster_id,
-                sessions=sessions,
+                sessions=bool(sessions),
                 balancing=balancing,
                 environment=environment.over(transport, target.tls, login, relays),
             )

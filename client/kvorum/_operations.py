@@ -539,12 +539,16 @@ def as_delay_ms(delay: Duration, name: str = "delay") -> int:
     return math.ceil(max(seconds, 0) * 1000)
 
 
+TIMEOUT_SECONDS_MAX = 10**9
+"""About 30 years. With a longer timeout, a deadline would lose the current time."""
+
+
 def as_timeout(timeout: Duration) -> float:
     """Validate a timeout and return it in seconds. A negative timeout becomes 0, because it usually
     comes from a deadline that has already passed.
 
-    >>> as_timeout(1.5), as_timeout(-0.001)
-    (1.5, 0)
+    >>> as_timeout(1.5), as_timeout(-0.001), as_timeout(math.inf)
+    (1.5, 0, 1000000000)
     >>> as_timeout(10**400)
     Traceback (most recent call last):
     kvorum.InvalidRequest: timeout is too large; give a number of seconds that fits into a float
@@ -558,7 +562,7 @@ def as_timeout(timeout: Duration) -> float:
         ) from None
     if math.isnan(number):
         raise InvalidRequest(f"timeout is {seconds}; it must be a number of seconds")
-    return max(seconds, 0)
+    return min(max(seconds, 0), TIMEOUT_SECONDS_MAX)
 
 
 def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: Duration | None) -> None:

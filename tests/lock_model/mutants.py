@@ -13,10 +13,10 @@ from kvorum._recipes.locks.acquisition import Acquisition
 from kvorum._recipes.locks.hold import LockState
 from kvorum._recipes.locks.lock import Lock
 from kvorum._recipes.locks.owner import Owner
+from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.methods import RecipeMethods
 from kvorum._transactions.methods import TransactionMethods
 from kvorum._transactions.transactions import Transaction
-from kvorum_server.kv.turns import Turns
 from tests.lock_model.program import Program
 from tests.lock_model.scripts.execution import Script
 
@@ -50,9 +50,9 @@ class Mutant:
 MUTANTS = (
     Mutant(
         "admit_waiter_behind_holder",
-        Turns.last_admitted,
-        "sorted(tokens)[capacity - 1] if len(tokens) >= capacity else AFTER_TOKENS",
-        "AFTER_TOKENS",
+        WaitQueue._await_turn,
+        "self._capacity,",
+        "self._capacity + 1,",
         Program,
         3,
         "enters out of turn|a held lock was freed",

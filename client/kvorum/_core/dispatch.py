@@ -188,8 +188,8 @@ class Dispatcher:
         return min(wake, self._sweep_during_wait() if self._waiting_links else self._next_sweep)
 
     def _sweep_during_wait(self) -> float:
-        """Return the time of the next sweep. It is postponed if all calls wait for a job, so that
-        an idle worker rarely wakes up.
+        """Return the time of the next sweep. It is postponed if all calls wait in a leader, so
+        that an idle worker rarely wakes up.
         """
         calls = self.pending.calls
         links = [link for link in self._waiting_links if link.waiting]
@@ -367,7 +367,7 @@ class Dispatcher:
         """Raise `ProtocolViolation` if a response does not match its request."""
         if frame.HasField("hello"):
             link.suspect, link.received_at = False, now
-            self.directory.learn(frame.hello)
+            self._follow_leaders(self.directory.learn(frame.hello), now)
         else:  # an unsolicited hello may have waited for hours in the socket of an idle client
             link.record_clock(frame.clock, now)
         in_flight = link.in_flight
@@ -460,6 +460,17 @@ class Dispatcher:
             call.route.confirm(link, now)
             if call not in self.pending.calls:
                 self.pending.withdrawn.append(call)
+            elif call.arm == "await_turn":
+                # A follower reports a new leader long before a silent one is noticed.
+                self.open_standby_links(call.route.group, now)
+
+    def _follow_leaders(self, leaders: dict[int, str], now: float) -> None:
+        """Resend the waiting queries whose group has another leader in `leaders`."""
+        for link in self._waiting_links:
+            for route in dict.fromkeys(call.route for call in link.waiting.values()):
+                if route.target is link and leaders.get(route.group, link.address) != link.address:
+                    self.directory.suggest(route, leaders[route.group], now)
+        self._review_waits(now)
 
     def _review_waits(self, now: float) -> set[Request]:
         """Resend the waiting queries of silent nodes and former leaders, and return the others."""

@@ -20,7 +20,7 @@ async def require_level(
     directory = caller.dispatcher.directory
     if directory.level >= level:
         return
-    table = await caller.table("request", timeout)
+    table = await caller.table(action, timeout)
     query = Query()
     query.validate.SetInParent()  # does nothing, but a changed level precedes its response
     for poll in range(POLLS):

@@ -8,6 +8,7 @@ import pytest
 from kvorum._archive.clusters import locate
 from kvorum._archive.leases import decode_lease
 from kvorum._archive.merge import Merge
+from kvorum._recipes.contender import contend
 from kvorum_proto.wire.backup_file import BackupLease, BackupReader, LeasesBlock
 from tests.integration.support.archive import Site, now_us
 from tests.integration.support.released import installed, release_of
@@ -49,8 +50,10 @@ async def test_refreshed_key_in_an_old_archive_gets_the_ttl_of_its_nearest_versi
     await kv.put("refreshed", "wanted", ttl=3600)
     await kv.put("in the base", "wanted", ttl=7200)
     await kv.put("written once", "", ttl=3600)
-    async with kv.lock("held"):
-        moment = now_us()
+    # A key like that of a lock, which this level does not allow.
+    holder = await contend(kv._recipes.leases, kv._recipes.prefix_of("lock", "held"), ttl_ms=10_000)
+    moment = now_us()
+    await holder.leave()
     await kv.put("refreshed", "later", ttl=3600)
     await kv.delete("in the base")
     await kv.delete("written once")

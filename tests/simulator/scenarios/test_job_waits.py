@@ -1,14 +1,16 @@
-"""A consumer that waits in the leader, while nodes fail."""
+"""A consumer or a lock's waiter that waits in the leader, while nodes fail."""
 
 import asyncio
 import logging
+import math
+import sys
 from dataclasses import replace
 
 import pytest
 
 from kvorum import DeadlineExceeded
 from kvorum._core.link import WAITING_SILENCE_SECONDS
-from tests.simulator.scenarios.process_cluster import quiet_cluster
+from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client
 from tests.simulator.scenarios.scripted_cluster import CONFIG
 from tests.simulator.world.scheduler import SECOND
 
@@ -67,6 +69,42 @@ def test_consumer_finds_the_new_leader(fault, seconds):
         leader.resume() if fault == "pause" else leader.start()
 
     run(scenario)
+
+
+@pytest.mark.parametrize("fault", ["crash", "pause"])
+def test_waiter_gets_the_lock_soon_after_the_election(fault):
+    async def acquire(kv):
+        async with kv.lock("l", ttl=60):
+            return now()
+
+    async def scenario(waiter, holder, leader):
+        async with holder.lock("l", ttl=60):
+            acquiring = asyncio.create_task(acquire(waiter))
+            await asyncio.sleep(0.5)
+            leader.pause() if fault == "pause" else leader.crash(power_loss=False)
+        released = now()
+        assert await acquiring - released < 0.5
+        leader.resume() if fault == "pause" else leader.start()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("timeout", [math.inf, sys.maxsize])
+def test_client_without_a_timeout_waits_with_one_query(timeout):
+    async def program(kv):
+        holder, waiter = kv.lock("l", ttl=60), kv.lock("l", ttl=60)
+        await holder.acquire()
+        waits = asyncio.gather(waiter.acquire(), consume(kv))
+        await asyncio.sleep(1)
+        dispatcher = kv._caller.dispatcher
+        link = dispatcher.directory.link(*dispatcher.addresses())
+        assert (len(link.waiting), link.last_id < 20) == (2, True)
+        await holder.release()
+        await kv.queue("jobs").put("job")
+        await waits
+        await waiter.release()
+
+    run_client(program, timeout=timeout)
 
 
 @pytest.mark.parametrize("crashes", [1, 2, 3])

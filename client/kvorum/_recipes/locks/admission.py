@@ -94,7 +94,7 @@ class Admission:
                     self._capacity = min(self._capacity + 1, self._capacity_max)
                     self._reachable_at = self._leased_at = self.loop.time()
                     return result
-                # `LimitExceeded` may be due to the leases and watches of this object's other
+                # `LimitExceeded` may be due to the leases of this object's other
                 # callers, which will free them. Instead of failing, wait and admit only one caller
                 # at a time, and one more after each success.
                 self._capacity = 1
