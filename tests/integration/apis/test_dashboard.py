@@ -69,3 +69,17 @@ async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
         first.kill()
         await expect(problems).to_contain_text("which served this page, is not responding")
         assert errors == []
+
+
+@pytest.mark.parametrize("body", ['{"nodes": [', "{}"], ids=["cut", "unexpected"])
+async def test_polling_continues_after_an_unusable_response(tmp_path: Path, body: str) -> None:
+    expect.set_options(timeout=TIMEOUT_MS)
+    async with chromium() as browser, running_cluster(tmp_path) as cluster:
+        page = await browser.new_page()
+        await page.goto(f"http://{cluster.nodes[0].address}/")
+        await expect(page.locator(".node")).to_have_count(3)
+        await page.route("**/api/cluster*", lambda route: route.fulfill(body=body))
+        await expect(page.locator("#age")).to_contain_text("last updated")
+        await page.unroute("**/api/cluster*")
+        cluster.nodes[2].kill()
+        await expect(page.locator("#problems")).to_contain_text("n3 does not answer")

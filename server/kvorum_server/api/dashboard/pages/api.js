@@ -11,11 +11,11 @@ export async function request(path, query = {}, options = {}) {
   try {
     response = await fetch(`${path}?${new URLSearchParams(query)}`,
       { signal: AbortSignal.timeout(TIMEOUT_MS), ...options });
+    if (response.ok) return await response.json();
   } catch {
     throw new Error(`${location.host} is not responding; open the dashboard on another node`);
   }
   const body = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }));
-  if (response.ok) return body;
   // The rejection of an earlier login must not end the current one.
   if (response.status === 401 && document.cookie === cookies) window.dispatchEvent(new Event("unauthenticated"));
   throw Object.assign(new Error(body.error), { status: response.status });

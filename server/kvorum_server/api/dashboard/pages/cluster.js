@@ -35,7 +35,6 @@ const archiveLag = ({ location: where, lag_seconds: lag }) =>
 const undoReach = ({ undo_since: since }) => (since ? ` Undo reaches back to ${since}.` : "");
 
 function show(cluster) {
-  [latest, updatedAt] = [cluster, Date.now()];
   byId("about").textContent = cluster.cluster
     ? `cluster ${cluster.cluster.slice(0, 8)} · ${cluster.protocol} · feature level ${cluster.level}`
     : "not in a cluster yet";
@@ -47,6 +46,7 @@ function show(cluster) {
   showNodes(cluster.nodes);
   showPartitions(cluster.partitions, cluster.nodes.map((node) => node.name));
   update(byId("transactions"), transactionTable(cluster));
+  [latest, updatedAt] = [cluster, Date.now()];
 }
 
 /** Remove the overview, which the user may not see. */

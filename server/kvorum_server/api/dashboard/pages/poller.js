@@ -17,14 +17,17 @@ export function poll({ load, show, fail, interval = INTERVAL_MS, isSearch = fals
     if (!isCurrent()) return;
     const started = performance.now();
     let delay = document.hidden ? INTERVAL_MS : interval;
-    if (!document.hidden) {
-      await load().then((result) => isCurrent() && show(result), (error) => {
-        if (error.status === 403) delay = REJECTED_INTERVAL_MS;
-        if (isCurrent()) fail(error);
-      });
+    try {
+      if (document.hidden) return;
+      const result = await load();
+      if (isCurrent()) show(result);
+    } catch (error) {
+      if (error.status === 403) delay = REJECTED_INTERVAL_MS;
+      if (isCurrent()) fail(error);
+    } finally {
+      if (isSearch) delay = Math.max(delay, SEARCH_PAUSE_FACTOR * (performance.now() - started));
+      setTimeout(run, delay, own);
     }
-    if (isSearch) delay = Math.max(delay, SEARCH_PAUSE_FACTOR * (performance.now() - started));
-    setTimeout(run, delay, own);
   }
   run(round);
   return { stop: () => { round += 1; }, refresh: () => run(round += 1) };
