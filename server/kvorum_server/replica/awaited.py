@@ -1,5 +1,6 @@
 """A query that waits in a leader, and the interface of the queue or lock for which it waits."""
 
+from abc import ABC, abstractmethod
 from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import Query
@@ -42,7 +43,7 @@ class Checked(NamedTuple):
     """Whether the end of a transaction may change the result."""
 
 
-class Awaited:
+class Awaited(ABC):
     """A queue or a lock with waiters. Times are the node's monotonic milliseconds."""
 
     __slots__ = ("notice_ms", "ready_result", "size", "stem")
@@ -54,22 +55,23 @@ class Awaited:
         """After this time, a client is notified that its query waits."""
         self.size = 0
 
+    @abstractmethod
     def add(self, waiter: Waiter, query: Query) -> bool:
         """Add `waiter`, and return whether that requires a check."""
-        raise NotImplementedError
 
+    @abstractmethod
     def remove(self, waiter: Waiter) -> None:
-        raise NotImplementedError
+        """Remove `waiter`, whose wait has ended."""
 
+    @abstractmethod
     def note(self, key: bytes, is_deleted: bool) -> bool:
         """Record a change of `key`, or of any key if that is empty. Return whether it requires a
         check.
         """
-        raise NotImplementedError
 
+    @abstractmethod
     def check(self, partition: KvMachine, now: int, wall_ms: int) -> Checked:
         """Return the waiters whose wait ends. The caller removes them."""
-        raise NotImplementedError
 
     def time_left_ms(self, now: int, wall_ms: int) -> int | None:
         """Return the time until a check is due even without a change, or None."""

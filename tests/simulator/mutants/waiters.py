@@ -60,7 +60,7 @@ def skip_holders_in_next_scan(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_deletion_without_request(patch: pytest.MonkeyPatch) -> None:
-    """Deletions are noticed only in a turn with a reply, so an expired holder wakes nobody."""
+    """Deletions are noticed only in a turn with a reply, so a holder's expiry wakes no waiter."""
     original = Waiters.serve
 
     def serve(self, outbox):
