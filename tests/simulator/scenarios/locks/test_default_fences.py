@@ -244,7 +244,7 @@ def test_crash_during_a_write_delays_the_successor_by_about_a_second(name):
             calls = holder._caller.dispatcher.pending.calls
             while not any(call.arm == "done" and call.carriers for call in calls):
                 await asyncio.sleep(1e-5)
-            holder._caller.dispatcher.flush = lambda now: iter(())  # sends nothing from now on
+            holder._caller.connections.pump()._send = lambda: None  # sends nothing from now on
             started_at = loop.time()
             await asyncio.sleep(0.1)
             assert await kv.transactions()
