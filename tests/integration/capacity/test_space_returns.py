@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from kvorum import DiskFull
 from kvorum_server.config.options import KIB, MIB
+from tests.integration.support.disk_full import raises_disk_full
 from tests.integration.support.released import cluster_for_old_rows, stop_all_and_upgrade
 from tests.kit.cluster import Cluster, eventually, running_cluster
 
@@ -74,10 +74,10 @@ async def test_queue_that_filled_the_quota_can_be_drained(tmp_path):
             return (await kv.status(cluster.nodes[0].address)).storage_quota_exceeded
 
         await eventually(is_exceeded, "the quota is exceeded")
-        with pytest.raises(DiskFull):
-            await queue.put(b"", timeout=0.3)
-        with pytest.raises(DiskFull):
-            await kv.put("key", b"", timeout=0.3)
+        with raises_disk_full(kv):
+            await queue.put(b"")
+        with raises_disk_full(kv):
+            await kv.put("key", b"")
         for value in jobs:
             async with queue.take(timeout=10) as job:
                 assert job.value == value

@@ -453,7 +453,12 @@ def test_callers_of_a_free_semaphore_fail_only_after_the_client_timeout() -> Non
 
 
 @pytest.mark.parametrize(("timeout", "outcomes"), [(None, {bool}), (1, {bool, Locked})])
-def test_batch_behind_a_semaphore_waits_out_an_outage_until_its_timeout(timeout, outcomes) -> None:
+def test_batch_behind_a_semaphore_waits_out_an_outage_until_its_timeout(
+    timeout, outcomes, monkeypatch
+) -> None:
+    # Most callers are deferred, as in a much larger batch.
+    monkeypatch.setattr("kvorum._recipes.locks.semaphore.ADMITTED_SHARED_MAX", 32)
+
     async def program(process: Process) -> None:
         async def work(number: int) -> bool:
             async with semaphore.permit():

@@ -1,4 +1,4 @@
-"""Tests of waiting clients whose watch is served by a partitioned node.
+"""Tests of waiting clients whose watch or query is served by a partitioned node.
 
 The partitioned node receives no updates, and its clients cannot distinguish that from an idle
 cluster. A waiting client therefore also checks with a quorum read. Time is simulated, so the
@@ -63,9 +63,6 @@ async def open_barrier(kv: AsyncClient) -> AsyncIterator[None]:
 
 
 SCENES: list[tuple[Scene, Scene]] = [
-    (lock, lock),
-    (permit, permit),
-    (leadership, leadership),
     (leadership, no_leader),
     (closed_barrier, open_barrier),
 ]
@@ -147,3 +144,26 @@ def test_waiter_on_healthy_node_keeps_its_watch_and_wakes_promptly(before, after
             await asyncio.wait_for(task, 0.1)
 
     run_processes(program)
+
+
+@pytest.mark.parametrize("scene", [lock, permit, leadership])
+def test_waiter_in_a_partitioned_leader_still_wakes_up(scene):
+    async def program(process):
+        async def wait():
+            async with scene(waiting):
+                pass
+
+        cluster = setup.cluster
+        async with process.client() as other, process.client() as waiting:
+            async with scene(other):
+                task = asyncio.create_task(wait())
+                await asyncio.sleep(3)
+                (leader,) = [one for one in cluster.members if one.manager.replicas[1].is_leader]
+                assert leader.manager.replicas[1].waiters.awaited
+                others = {one.number for one in cluster.members} - {leader.number}
+                cluster.network.split([leader.number], others)
+            await asyncio.wait_for(task, 0.5)
+            cluster.network.heal()
+
+    with quiet_cluster(nodes=3, partitions=1) as setup:
+        setup.enter(program).start()

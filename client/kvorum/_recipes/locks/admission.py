@@ -1,6 +1,6 @@
 """Limit how many callers of one `Lock` or `Semaphore` object wait in the cluster.
 
-Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
+Each waiter in the cluster costs a lease and a query, so a thousand tasks could exhaust their user's
 limits. The callers beyond a capacity are *deferred*: they wait in the process, in order, until
 they are *admitted*. Their timeouts start once an admitted caller finds the lock taken, and they
 fail about when they would have failed in the cluster. A holder does not count as admitted, so a
@@ -94,9 +94,9 @@ class Admission:
                     self._capacity = min(self._capacity + 1, self._capacity_max)
                     self._reachable_at = self._leased_at = self.loop.time()
                     return result
-                # `LimitExceeded` may be due to the leases of this object's other
-                # callers, which will free them. Instead of failing, wait and admit only one caller
-                # at a time, and one more after each success.
+                # `LimitExceeded` may be due to the leases of this object's other callers, which
+                # will free them. Instead of failing, wait and admit only one caller at a time, and
+                # one more after each success.
                 self._capacity = 1
                 waiter.turn.clear()
                 self._begin_deferred()

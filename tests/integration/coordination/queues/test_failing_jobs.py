@@ -8,8 +8,9 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from kvorum import DiskFull, QueueCounts
+from kvorum import QueueCounts
 from tests.integration.support.archive import Site, now_us
+from tests.integration.support.disk_full import raises_disk_full
 from tests.integration.support.released import RELEASES, installed
 from tests.kit import retried_work
 from tests.kit.cluster import Cluster, Program, eventually, run_program, running_cluster
@@ -109,8 +110,8 @@ async def test_queue_over_the_quota_delays_fails_retries_and_drains(tmp_path):
             return (await kv.status(cluster.nodes[0].address)).storage_quota_exceeded
 
         await eventually(is_exceeded, "the quota is exceeded")
-        with pytest.raises(DiskFull):
-            await queue.put("", delay=1, timeout=0.3)
+        with raises_disk_full(kv):
+            await queue.put("", delay=1)
         await fail(queue)
         await fail(queue)
         assert await queue.counts() == QueueCounts(0, 0, 3, 1, 0)
