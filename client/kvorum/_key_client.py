@@ -85,7 +85,7 @@ class KeyClient(KeyValue):
             login = None
         else:
             parsed = endpoints_of(endpoints, self._variables)
-            target = _ClusterAddress(parsed, bytes(cluster_id or b""), tls_of(tls, self._variables))
+            target = _ClusterAddress(parsed, cluster_id or b"", tls_of(tls, self._variables))
             login = login_of(user, password, token, self._variables, password_file)
         caller_type = self._caller_type(namespace)
         environment = self._environment

@@ -452,6 +452,7 @@ class Dispatcher:
     def _record_waiting(self, link: Link, numbers: Sequence[int], now: float) -> None:
         """Record that the queries `numbers` wait in the node of `link`."""
         self._waiting_links[link] = None
+        lock_groups: set[int] = set()
         for number in numbers:
             call = link.in_flight.pop(number, None) or link.waiting.get(number)
             if call is None:  # an earlier part of the node's reply has answered it
@@ -461,8 +462,10 @@ class Dispatcher:
             if call not in self.pending.calls:
                 self.pending.withdrawn.append(call)
             elif call.arm == "await_turn":
-                # A follower reports a new leader long before a silent one is noticed.
-                self.open_standby_links(call.route.group, now)
+                lock_groups.add(call.route.group)
+        # A follower reports a new leader long before a silent one is noticed.
+        for group in lock_groups:
+            self.open_standby_links(group, now)
 
     def _follow_leaders(self, leaders: dict[int, str], now: float) -> None:
         """Resend the waiting queries whose group has another leader in `leaders`."""

@@ -98,7 +98,8 @@ def test_client_without_a_timeout_waits_with_one_query(timeout):
         await asyncio.sleep(1)
         dispatcher = kv._caller.dispatcher
         link = dispatcher.directory.link(*dispatcher.addresses())
-        assert (len(link.waiting), link.last_id < 20) == (2, True)
+        assert len(link.waiting) == 2
+        assert link.last_id < 20, "the client polls"
         await holder.release()
         await kv.queue("jobs").put("job")
         await waits

@@ -20,6 +20,7 @@ from kvorum._io import tracing
 from kvorum._io.tracing import SpanTarget
 from kvorum_cli.calls import open_client
 from kvorum_cli.settings import Settings
+from kvorum_server.compilation import is_compiled
 from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import UNREACHABLE
 from tests.kit.frozen_error import FrozenError, raise_frozen
@@ -215,9 +216,8 @@ with kv.transaction():  # starts the event loop
 {interrupted}
 """
     output = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30)
-    module, _, message = output.partition(" ")
-    assert module in ("dispatch", "pump")  # a compiled module has no frames
-    assert message.startswith(f"cannot connect to {UNREACHABLE}")
+    module = "pump" if is_compiled() else "dispatch"  # a compiled module has no frames
+    assert output.startswith(f"{module} cannot connect to {UNREACHABLE}")
 
 
 def test_child_can_log_after_a_fork_during_a_slow_log_write() -> None:
