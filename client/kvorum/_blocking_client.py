@@ -17,8 +17,8 @@ from kvorum._client import AsyncClient
 from kvorum._io.connector import Security
 from kvorum._io.loop_thread import LoopThread
 from kvorum._io.process import current_process
-from kvorum._kv.lease import BlockingLease
-from kvorum._kv.snapshot import BlockingSnapshot
+from kvorum._kv.leases.lease import BlockingLease
+from kvorum._kv.ranges.snapshot import BlockingSnapshot
 from kvorum._kv.watch import BlockingWatch
 from kvorum._options import Balancing, Transport
 from kvorum._recipes.barrier import BlockingBarrier, BlockingDoubleBarrier

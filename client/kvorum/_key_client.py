@@ -26,7 +26,7 @@ from kvorum._io.login import (
 from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._io.relays import Relays
 from kvorum._io.tracing import SpanTarget
-from kvorum._kv.fence_locks import end_kept_locks
+from kvorum._kv.fences.fence_locks import end_kept_locks
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import as_seconds, as_timeout
 from kvorum._options import Balancing, Transport

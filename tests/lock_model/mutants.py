@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from types import CodeType
 
-from kvorum._kv import enclosing
-from kvorum._kv.fencing import Fencing
+from kvorum._kv.fences import enclosing
+from kvorum._kv.fences.fencing import Fencing
 from kvorum._recipes.locks import ownership, twins
 from kvorum._recipes.locks.acquisition import Acquisition
 from kvorum._recipes.locks.hold import LockState

@@ -9,10 +9,10 @@ from kvorum._cluster.members import _change
 from kvorum._cluster.problems import COMPACTION_WARNING
 from kvorum._cluster.status import cluster_status
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._kv import past_cuts
-from kvorum._kv.fencing import fencing_of
+from kvorum._kv.fences.fencing import fencing_of
 from kvorum._kv.packs import PackedPuts
-from kvorum._kv.timeline import Timeline, key_or_prefix
+from kvorum._kv.ranges import past_cuts
+from kvorum._kv.ranges.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, TO_THE_END, common_prefix, prefix_end
 from kvorum._recipes.locks.acquisition import is_held_by_parent
 from kvorum._recipes.queues.info import JobState

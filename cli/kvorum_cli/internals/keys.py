@@ -6,9 +6,14 @@ import kvorum
 from kvorum._errors import Conflict, InvalidRequest, KvorumError
 from kvorum._io.connector import TLS
 from kvorum._key_client import KeyClient
-from kvorum._kv.enclosing import unfenced
-from kvorum._kv.fence import Fence
-from kvorum._kv.inherited import FENCES_VARIABLE, child_variables, inherited_fences, is_exclusive
+from kvorum._kv.fences.enclosing import unfenced
+from kvorum._kv.fences.fence import Fence
+from kvorum._kv.fences.inherited import (
+    FENCES_VARIABLE,
+    child_variables,
+    inherited_fences,
+    is_exclusive,
+)
 from kvorum._kv.ttl import get_with_ttl
 from kvorum._operations import REQUEST_BYTES_CEILING
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from kvorum._archive.leases import Leases, Origin, decode_lease
-from kvorum._kv.timeline import misordered_error
+from kvorum._kv.ranges.timeline import misordered_error
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 from kvorum_proto.wire.backup_file import ItemsBlock, encode_item

@@ -13,7 +13,7 @@ import enum
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 
-from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
+from kvorum._kv.leases.lease_keeper import MANAGED_LEASE_MIN
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import EventLeases
 from kvorum_proto.wire.backup_file import BackupLease, LeasesBlock, encode_lease

@@ -7,10 +7,10 @@ from kvorum._core import scan as _scan
 from kvorum._core.results import RANGE
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
-from kvorum._kv.cuts import present_revisions
 from kvorum._kv.key_value import KeyValue
+from kvorum._kv.ranges.cuts import present_revisions
+from kvorum._kv.ranges.timeline import Revisions, Timeline
 from kvorum._kv.reading import allow_staleness
-from kvorum._kv.timeline import Revisions, Timeline
 from kvorum._operations import (
     TO_THE_END,
     as_bytes,

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from kvorum._io.caller import Caller
-from kvorum._kv.enclosing import Block, State
-from kvorum._kv.fence import Fence
+from kvorum._kv.fences.enclosing import Block, State
+from kvorum._kv.fences.fence import Fence
 
 
 @dataclass(slots=True)

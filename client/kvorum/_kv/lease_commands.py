@@ -9,7 +9,11 @@ from kvorum._core.results import LEASE, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REV
 from kvorum._errors import KvorumError, LeaseNotFound
 from kvorum._io.caller import Caller, first_error, partly_applied
 from kvorum._kv.key_value import KeyValue
-from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS, wait_for_key_deletion
+from kvorum._kv.leases.lease_keeper import (
+    MANAGED_LEASE_MIN,
+    SHOWN_LEASE_BITS,
+    wait_for_key_deletion,
+)
 from kvorum._kv.reading import allow_staleness
 from kvorum._operations import as_int64, as_key, as_ttl_ms, as_whole
 from kvorum._types import Bytes, Duration

@@ -17,8 +17,8 @@ from kvorum._core.routing import RoutingTable
 from kvorum._errors import InvalidRequest, KvorumError, Locked, PermissionDenied
 from kvorum._io.caller import Caller, results_of, results_of_queries, steps
 from kvorum._io.countdown import Countdown
-from kvorum._kv.fenced_write import Command, write_key, write_step
-from kvorum._kv.fencing import Fencing
+from kvorum._kv.fences.fenced_write import Command, write_key, write_step
+from kvorum._kv.fences.fencing import Fencing
 from kvorum._kv.key_dict import KeyDict
 from kvorum._operations import as_ttl_ms, top_folder
 from kvorum._types import Duration, Item, PutResult

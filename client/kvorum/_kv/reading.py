@@ -13,13 +13,13 @@ from kvorum._core.results import (
 )
 from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._kv.base import ClientBase
-from kvorum._kv.cuts import Cut, present_cut, present_revisions
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.packs import PackedGets
-from kvorum._kv.past_cuts import past_cut
-from kvorum._kv.scans import RangeScan
-from kvorum._kv.snapshot import Snapshot
-from kvorum._kv.timeline import Timeline, as_point
+from kvorum._kv.ranges.cuts import Cut, present_cut, present_revisions
+from kvorum._kv.ranges.past_cuts import past_cut
+from kvorum._kv.ranges.scans import RangeScan
+from kvorum._kv.ranges.snapshot import Snapshot
+from kvorum._kv.ranges.timeline import Timeline, as_point
 from kvorum._kv.ttl import get_with_ttl
 from kvorum._kv.watch import Places, Watch
 from kvorum._operations import (

@@ -1,1 +1,1 @@
-"""Locks, elections, queues and other recipes, built on ordinary keys by the client alone."""
+"""Locks, elections, queues and other recipes, whose state is stored in ordinary keys."""

@@ -26,7 +26,7 @@ from kvorum._blocking import (
 )
 from kvorum._errors import ClientClosed, InvalidRequest, KvorumError
 from kvorum._io.tasks import start_task
-from kvorum._kv.reentry_check import ReentryCheck
+from kvorum._kv.leases.reentry_check import ReentryCheck
 from kvorum._operations import as_payload, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant

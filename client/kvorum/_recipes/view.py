@@ -30,8 +30,8 @@ from kvorum._errors import (
 from kvorum._io.caller import Caller
 from kvorum._io.tasks import start_task
 from kvorum._kv.key_dict import KeyMapping
+from kvorum._kv.leases.reentry_check import ReentryCheck
 from kvorum._kv.reading import as_staleness_ms
-from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.watch import Watch
 from kvorum._operations import as_bytes
 from kvorum._types import Bytes, Duration, Event, Item

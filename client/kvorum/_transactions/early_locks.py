@@ -3,7 +3,7 @@
 A read-only transaction ends by validating that the keys it read are unchanged. This always fails if
 the keys change faster than the transaction can read them. After several failures, the client
 therefore locks the keys that the previous attempt read, and then starts the next attempt. A client
-that has reserved the keys (see `reservation.py`) skips the locks.
+that has reserved the keys (see `ranges.reservation`) skips the locks.
 
 The attempt is still validated, so it stays correct if a lock cannot be acquired or expires too
 soon. If the client crashes, the cluster releases the locks automatically.

@@ -18,7 +18,7 @@ from kvorum._core.results import LEASE_KEEP_ALIVE
 from kvorum._errors import KvorumError, Locked, TransactionAborted
 from kvorum._io.caller import Caller
 from kvorum._io.transaction_ids import new_identity
-from kvorum._kv.reservation import HOLD_SECONDS_MIN, Reservation, hold_seconds_for
+from kvorum._kv.ranges.reservation import HOLD_SECONDS_MIN, Reservation, hold_seconds_for
 from kvorum._transactions.coordinator import Answers
 from kvorum._transactions.round import send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator

@@ -14,8 +14,8 @@ from kvorum._errors import (
     LeaseLost,
 )
 from kvorum._interrupts import is_interrupt
-from kvorum._kv.fence import Holding
-from kvorum._kv.fencing import Fencing, fencing_of
+from kvorum._kv.fences.fence import Holding
+from kvorum._kv.fences.fencing import Fencing, fencing_of
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.coordinator import (
     identity_of,

@@ -1,7 +1,7 @@
 """Schedule the next attempt of a transaction after a conflict.
 
 The first retries wait for a random delay. Before later retries, the client reserves the
-transaction's keys (see `reservation`).
+transaction's keys (see `ranges.reservation`).
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from kvorum._errors import Conflict, KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._kv.jobs import Completion
-from kvorum._kv.reservation import Reservation, hold_seconds_for, make_way
+from kvorum._kv.ranges.reservation import Reservation, hold_seconds_for, make_way
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.transaction_ids import WRITE_DELAY_MS_MAX
 

@@ -20,7 +20,7 @@ from kvorum._errors import (
     SeveralPartitions,
     TransactionAborted,
 )
-from kvorum._kv.fence import Holding
+from kvorum._kv.fences.fence import Holding
 from kvorum._operations import (
     Compare,
     Delete,

@@ -7,7 +7,7 @@ from typing import Any, Literal, SupportsIndex, cast
 
 from kvorum._blocking import Blocking, blocking, entering, factory, iterating, plain
 from kvorum._errors import InvalidRequest
-from kvorum._kv.fence import Holding
+from kvorum._kv.fences.fence import Holding
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.watch import Places
 from kvorum._operations import as_key

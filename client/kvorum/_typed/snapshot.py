@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Iterable
 
 from kvorum._blocking import Blocking, blocking, iterating
 from kvorum._kv.key_dict import KeyDict
-from kvorum._kv.snapshot import Snapshot
+from kvorum._kv.ranges.snapshot import Snapshot
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._types import Bytes, Duration
 

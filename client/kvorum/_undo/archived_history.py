@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from kvorum._core.routing import share_a_tag
 from kvorum._errors import InvalidRequest, SeveralPartitions
 from kvorum._io.user_warning import warn_application
-from kvorum._kv.timeline import unix_time_hint
+from kvorum._kv.ranges.timeline import unix_time_hint
 from kvorum._operations import RESERVED, range_of
 from kvorum._undo.history import Change, author_label
 from kvorum_proto.command_pb2 import HistoryEvent

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from kvorum._errors import InvalidRequest
-from kvorum._kv.scans import get_at
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.scans import get_at
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._operations import common_prefix
 from kvorum._types import Item
 from kvorum._undo.history import Change, Span, is_series, signature_of, writes

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
-from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
+from kvorum._kv.ranges.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._operations import common_prefix, top_folder
 from kvorum._types import Event, Time
 from kvorum_proto.command_pb2 import HistoryEvent

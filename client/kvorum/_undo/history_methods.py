@@ -9,7 +9,7 @@ from datetime import datetime
 from kvorum._core import scan as _scan
 from kvorum._errors import Compacted
 from kvorum._kv.key_value import KeyValue
-from kvorum._kv.timeline import Timeline, key_or_prefix
+from kvorum._kv.ranges.timeline import Timeline, key_or_prefix
 from kvorum._kv.watch import NOTHING_WRITTEN, put_of
 from kvorum._operations import (
     UINT32_MAX,

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kvorum._core.results import HISTORY
 from kvorum._io.caller import Caller
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._operations import INT64_MAX
 from kvorum._types import Duration, Item
 from kvorum_proto.command_pb2 import HistoryQuery, Query

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from kvorum._errors import Compacted
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._undo.history import BULK_GAP_US_MAX, BULK_KEYS_MIN, author_label
 from kvorum._undo.plan import Revert
 from kvorum._undo.selection import RevertSelection

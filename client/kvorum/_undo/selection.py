@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterable
 
 from kvorum._errors import InvalidRequest
-from kvorum._kv.timeline import key_or_prefix
+from kvorum._kv.ranges.timeline import key_or_prefix
 from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, as_key, common_prefix, glob_of
 from kvorum._types import Bytes
 

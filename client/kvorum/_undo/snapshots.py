@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 from datetime import datetime
 from functools import partial
 
-from kvorum._kv.cuts import Cut, present_revisions
-from kvorum._kv.past_cuts import past_cut
-from kvorum._kv.scans import RangeScan, get_at
-from kvorum._kv.timeline import Timeline, item_at
+from kvorum._kv.ranges.cuts import Cut, present_revisions
+from kvorum._kv.ranges.past_cuts import past_cut
+from kvorum._kv.ranges.scans import RangeScan, get_at
+from kvorum._kv.ranges.timeline import Timeline, item_at
 from kvorum._types import Item
 
 

@@ -15,7 +15,7 @@ from typing import BinaryIO, NamedTuple
 from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._io.caller import Caller
 from kvorum._io.tasks import start_task
-from kvorum._kv.timeline import unix_time_hint
+from kvorum._kv.ranges.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import RevertSelection
 from kvorum_proto.runtime.threads import in_daemon_thread

@@ -10,7 +10,7 @@ from functools import partial
 
 from kvorum._core.results import GET
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
-from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, lower_bound, unix_time_hint
+from kvorum._kv.ranges.timeline import UNIX_TIMES, Timeline, as_point, lower_bound, unix_time_hint
 from kvorum._types import Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.text.times import RelativeTime, from_microseconds, to_microseconds

@@ -6,8 +6,8 @@ from operator import attrgetter
 
 from kvorum._blocking_client import Client
 from kvorum._errors import Compacted, LeaseNotFound
-from kvorum._kv.enclosing import dropping_acquisitions
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.fences.enclosing import dropping_acquisitions
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._operations import RESERVED, TO_THE_END, Delete, RecipeKey
 from kvorum._types import Item
 

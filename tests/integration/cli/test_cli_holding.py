@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import Client, Lock, unfenced
-from kvorum._kv.inherited import FENCES_VARIABLE, MARKERS_VARIABLE
+from kvorum._kv.fences.inherited import FENCES_VARIABLE, MARKERS_VARIABLE
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster

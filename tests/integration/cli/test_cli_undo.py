@@ -9,7 +9,7 @@ import time
 import pytest
 
 from kvorum import Client, InvalidRequest, RevertConflict
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum_cli.commands.undo_hint import range_prefix, shell_prefix
 from kvorum_cli.main import run
 from kvorum_cli.views.output import escape

@@ -23,9 +23,9 @@ from kvorum import (
     TransactionAborted,
 )
 from kvorum._io.environment import Environment
-from kvorum._kv.lease import BlockingLease
 from kvorum._kv.lease_commands import KEYS_PER_PAGE
-from kvorum._kv.lease_keeper import SHOWN_LEASE_BITS
+from kvorum._kv.leases.lease import BlockingLease
+from kvorum._kv.leases.lease_keeper import SHOWN_LEASE_BITS
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum_proto.runtime.clock import boot_time
 from tests.kit.cluster import (

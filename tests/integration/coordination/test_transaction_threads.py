@@ -11,8 +11,8 @@ import pytest
 
 from kvorum import Client, ClientClosed, InvalidRequest, UnknownOutcome
 from kvorum._io.transaction_ids import new_identity
-from kvorum._kv.lease_keeper import wait_for_key_deletion
-from kvorum._kv.revocations import Revocations
+from kvorum._kv.leases.lease_keeper import wait_for_key_deletion
+from kvorum._kv.leases.revocations import Revocations
 from kvorum._transactions.appends import until_appended
 from kvorum._transactions.round import send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator

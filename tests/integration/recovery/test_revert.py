@@ -23,7 +23,7 @@ from kvorum import (
     RevertConflict,
     SeveralPartitions,
 )
-from kvorum._kv import timeline
+from kvorum._kv.ranges import timeline
 from kvorum._undo import plan as revert_plan
 from kvorum._undo import selection as revert_selection
 from kvorum._undo import snapshots

@@ -27,7 +27,7 @@ from kvorum._core.link import Link
 from kvorum._core.rollbacks import RollbackGuard
 from kvorum._errors import KvorumError
 from kvorum._io.environment import Environment
-from kvorum._kv.lease_keeper import POLL_SECONDS
+from kvorum._kv.leases.lease_keeper import POLL_SECONDS
 from kvorum_proto.kv_pb2 import Replies
 from kvorum_proto.wire.stream import StreamBroken
 from tests.simulator.checks.checkers import Violation, require

@@ -1,7 +1,7 @@
 """Mutants that omit one step of a read across partitions. See ``consensus.py`` for conventions."""
 
-from kvorum._kv import cuts
-from kvorum._kv.reservation import Reservation
+from kvorum._kv.ranges import cuts
+from kvorum._kv.ranges.reservation import Reservation
 from kvorum_proto.command_pb2 import Query
 from kvorum_server.kv.commands.locks import LockTable
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum._kv.enclosing import Block
+from kvorum._kv.fences.enclosing import Block
 from kvorum._recipes.queues.job import Job
 from kvorum._recipes.queues.turns import Turn, Turns
 from kvorum_proto.command_pb2 import StoredJob

@@ -8,8 +8,8 @@ import pytest
 
 from kvorum._io.caller import Caller
 from kvorum._io.environment import Environment
-from kvorum._kv.guard import Loss, LossGuard
-from kvorum._kv.renewal import RENEWALS_PER_TTL, KeptAliveLease
+from kvorum._kv.leases.guard import Loss, LossGuard
+from kvorum._kv.leases.renewal import RENEWALS_PER_TTL, KeptAliveLease
 from kvorum._recipes.contender import Contender
 from kvorum._recipes.locks.hold import Hold
 from kvorum._recipes.locks.lock import Lock

@@ -8,7 +8,7 @@ that exceeds the counter.
 import asyncio
 from collections import Counter
 
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._undo.snapshots import present
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.isolation import check_total

@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 
 from kvorum import Conflict, DeadlineExceeded, Locked, OutOfBounds
-from kvorum._kv.reservation import Reservation
+from kvorum._kv.ranges.reservation import Reservation
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_server.config.options import Config
 from tests.simulator.scenarios.process_cluster import run_processes

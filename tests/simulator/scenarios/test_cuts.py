@@ -8,8 +8,8 @@ import pytest
 
 from kvorum import Locked, Unavailable
 from kvorum._archive.state import archived_state
-from kvorum._kv import cuts
-from kvorum._kv.reservation import HOLD_SECONDS_MIN, Reservation
+from kvorum._kv.ranges import cuts
+from kvorum._kv.ranges.reservation import HOLD_SECONDS_MIN, Reservation
 from kvorum_proto.text.times import from_microseconds
 from tests.archive_model.archiving import archive
 from tests.archive_model.contents import contents_of

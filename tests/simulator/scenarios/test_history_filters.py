@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from kvorum import Compacted, InvalidRequest, SeveralPartitions
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods

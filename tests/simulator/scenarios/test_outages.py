@@ -9,7 +9,7 @@ import pytest
 
 from kvorum import DeadlineExceeded, KvorumError, LeaseLost, Locked, Unavailable
 from kvorum._core import directory
-from kvorum._kv import revocations
+from kvorum._kv.leases import revocations
 from kvorum_cli.commands.lease import _keep_alive, keep_alive
 from kvorum_cli.exits import Stop
 from kvorum_server.config.options import Config

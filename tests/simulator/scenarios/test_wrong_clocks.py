@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvorum import InvalidRequest
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._undo.snapshots import past
 from kvorum_proto.text.times import to_microseconds
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client

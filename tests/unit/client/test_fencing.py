@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import StaleToken
-from kvorum._recipes.locks.fencing import FencedResource
+from kvorum._recipes.locks.fenced_resource import FencedResource
 from tests.kit.frozen_error import FrozenError
 
 CREATE = "CREATE TABLE account (name TEXT PRIMARY KEY, balance INTEGER, token INTEGER NOT NULL)"

@@ -6,7 +6,7 @@ from types import TracebackType
 import pytest
 
 from kvorum import LockLost
-from kvorum._kv.guard import LossGuard
+from kvorum._kv.leases.guard import LossGuard
 
 
 class Resource:

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum import InvalidRequest
-from kvorum._kv.reentry_check import ReentryCheck
+from kvorum._kv.leases.reentry_check import ReentryCheck
 
 
 def test_entry_is_allowed_after_failure_and_rejected_while_entered() -> None:

@@ -1,6 +1,6 @@
 """Tests for the timing of lease renewal and expiry, with a simulated clock."""
 
-from kvorum._kv.renewal import KeptAliveLease, Renewals
+from kvorum._kv.leases.renewal import KeptAliveLease, Renewals
 
 
 class Holder:

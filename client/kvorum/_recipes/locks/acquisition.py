@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from kvorum._errors import InvalidRequest, Locked
 from kvorum._io.loop_thread import current_owner
 from kvorum._io.user_warning import warn_application
-from kvorum._kv.fence import Fence
-from kvorum._kv.inherited import inherited_blocks
+from kvorum._kv.fences.fence import Fence
+from kvorum._kv.fences.inherited import inherited_blocks
 from kvorum._recipes.contender import PAUSE_SECONDS, Contender
 from kvorum._recipes.locks import ownership
 from kvorum._recipes.locks.hold import Hold

@@ -8,10 +8,10 @@ from operator import itemgetter
 
 from kvorum._core.results import LEASE_REVOKE, TIME
 from kvorum._errors import InvalidRequest, LeaseNotFound, PermissionDenied
-from kvorum._kv.cuts import Cut
-from kvorum._kv.lease_keeper import wait_for_key_deletion
-from kvorum._kv.scans import RangeScan
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.leases.lease_keeper import wait_for_key_deletion
+from kvorum._kv.ranges.cuts import Cut
+from kvorum._kv.ranges.scans import RangeScan
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._operations import RecipeKey, range_of
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.recipe import untagged

@@ -6,7 +6,7 @@ from types import FrameType
 from weakref import ref
 
 from kvorum._io.loop_thread import calling_thread
-from kvorum._kv.enclosing import Acquired, Block, is_in_unfenced
+from kvorum._kv.fences.enclosing import Acquired, Block, is_in_unfenced
 
 _recorded: ContextVar[frozenset[ref[Owner]]] = ContextVar("kvorum owners", default=frozenset())
 """The owners of the acquisitions that have started in this context, or before it was copied."""

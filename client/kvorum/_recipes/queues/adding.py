@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 
 from kvorum._core.results import Decoder
 from kvorum._io.caller import Caller
-from kvorum._kv.fenced_write import Command, write_each, write_key
-from kvorum._kv.fencing import Fencing
+from kvorum._kv.fences.fenced_write import Command, write_each, write_key
+from kvorum._kv.fences.fencing import Fencing
 from kvorum._kv.new_jobs import require_keys_level
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, JobOptions

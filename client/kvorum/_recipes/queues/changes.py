@@ -3,8 +3,8 @@
 from kvorum._core.results import Decoder
 from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller, mark_partial
-from kvorum._kv.fenced_write import write_key
-from kvorum._kv.fencing import Fencing
+from kvorum._kv.fences.fenced_write import write_key
+from kvorum._kv.fences.fencing import Fencing
 from kvorum._kv.levels import require_level
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import ChangeJobs, ChangeJobsResult, CommandBatch, Submission

@@ -17,7 +17,7 @@ from kvorum._errors import ClientClosed, DeadlineExceeded, InvalidRequest, Stopp
 from kvorum._io.green import Inbox
 from kvorum._io.logger import LOGGER
 from kvorum._io.loop_thread import WAIT_SECONDS, LoopThread
-from kvorum._kv.fencing import raise_known_loss
+from kvorum._kv.fences.fencing import raise_known_loss
 from kvorum._operations import as_int64, as_seconds
 from kvorum._recipes.outages import is_outage_or_loss, underlying_interrupt
 from kvorum._recipes.queues.claims import Consumer, NextClaim

@@ -23,8 +23,8 @@ from kvorum._io.channel import Dial, Dialled, Stream
 from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
 from kvorum._io.tasks import shielded
-from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
-from kvorum._kv.timeline import Timeline, item_at, key_or_prefix
+from kvorum._kv.leases.lease_keeper import MANAGED_LEASE_MIN
+from kvorum._kv.ranges.timeline import Timeline, item_at, key_or_prefix
 from kvorum._kv.txn_reads import complete_reads, has_truncated_counts
 from kvorum._operations import (
     FIRST_KEY,

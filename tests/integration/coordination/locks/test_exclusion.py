@@ -19,7 +19,7 @@ from kvorum import (
     Participant,
     Unavailable,
 )
-from kvorum._kv import lease_keeper
+from kvorum._kv.leases import lease_keeper
 from kvorum._recipes.locks.lock import BlockingLock, Lock
 from kvorum._recipes.locks.wait_queue import WaitQueue
 from kvorum._recipes.recipe import recipe_prefix

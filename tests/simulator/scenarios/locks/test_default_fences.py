@@ -7,9 +7,9 @@ import pytest
 
 from kvorum import JSON, InvalidRequest, LeaseLost, LockLost, Put, unfenced
 from kvorum._core.results import PUT
-from kvorum._kv.enclosing import Block
-from kvorum._kv.fence import Fence
-from kvorum._kv.fencing import fencing_of
+from kvorum._kv.fences.enclosing import Block
+from kvorum._kv.fences.fence import Fence
+from kvorum._kv.fences.fencing import fencing_of
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config.options import Config
 from tests.simulator.scenarios.partition_keys import key_for

@@ -22,10 +22,10 @@ from kvorum import (
 )
 from kvorum._core.results import DECIDED, PREPARED, PUT
 from kvorum._io.transaction_ids import new_identity
-from kvorum._kv.fence import Fence
-from kvorum._kv.fence_locks import SERIES_TRANSACTIONS_MIN, join_locks
-from kvorum._kv.fenced_write import fenced_write
-from kvorum._kv.fencing import fencing_of
+from kvorum._kv.fences.fence import Fence
+from kvorum._kv.fences.fence_locks import SERIES_TRANSACTIONS_MIN, join_locks
+from kvorum._kv.fences.fenced_write import fenced_write
+from kvorum._kv.fences.fencing import fencing_of
 from kvorum_proto import command_pb2 as wire
 from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from kvorum import AsyncClient
-from kvorum._kv.renewal import RENEWALS_PER_TTL
+from kvorum._kv.leases.renewal import RENEWALS_PER_TTL
 from kvorum_server.config.options import Config
 from tests.simulator.clients.process import Process, ProcessClient, ProcessStream
 from tests.simulator.scenarios.process_cluster import ProcessCluster, quiet_cluster

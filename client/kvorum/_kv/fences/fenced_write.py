@@ -24,8 +24,8 @@ from kvorum._errors import (
 )
 from kvorum._io.caller import Caller, Pending, results_of, steps
 from kvorum._io.commit_budget import CommitBudget
-from kvorum._kv.fence_locks import join_locks
-from kvorum._kv.fencing import LOCK_SECONDS, Fencing, is_about_fence
+from kvorum._kv.fences.fence_locks import join_locks
+from kvorum._kv.fences.fencing import LOCK_SECONDS, Fencing, is_about_fence
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, TransactionId
 

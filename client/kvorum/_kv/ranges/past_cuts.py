@@ -10,8 +10,8 @@ from functools import partial
 from typing import NamedTuple
 
 from kvorum._errors import Compacted
-from kvorum._kv.cuts import Cut, LaterWrite
-from kvorum._kv.timeline import Revisions, Timeline, lower_bound, misordered_error
+from kvorum._kv.ranges.cuts import Cut, LaterWrite
+from kvorum._kv.ranges.timeline import Revisions, Timeline, lower_bound, misordered_error
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.text.times import from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX

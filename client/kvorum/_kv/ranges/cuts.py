@@ -21,8 +21,8 @@ from kvorum._core.results import RANGE
 from kvorum._errors import Compacted, Locked
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.countdown import Countdown
-from kvorum._kv.reservation import Reservation, hold_seconds_for, make_way
-from kvorum._kv.timeline import Revisions, Timeline
+from kvorum._kv.ranges.reservation import Reservation, hold_seconds_for, make_way
+from kvorum._kv.ranges.timeline import Revisions, Timeline
 from kvorum._types import Duration, ScanResult
 from kvorum_proto.command_pb2 import Query, RangeRead, TransactionPart
 

@@ -14,9 +14,9 @@ from kvorum._core.results import LEASE, LEASE_KEEP_ALIVE
 from kvorum._errors import ClientClosed, KvorumError, LeaseNotFound, WrongLoop
 from kvorum._io.caller import Caller
 from kvorum._io.loop_thread import close_as_error
-from kvorum._kv.fence import describe_hold
-from kvorum._kv.renewal import KeptAliveLease, Renewals
-from kvorum._kv.revocations import Revocations
+from kvorum._kv.fences.fence import describe_hold
+from kvorum._kv.leases.renewal import KeptAliveLease, Renewals
+from kvorum._kv.leases.revocations import Revocations
 from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query
 from kvorum_proto.runtime.backoff import backoff
 

@@ -7,7 +7,7 @@ With `cancel_on_loss`, the task that runs the block is also cancelled. The block
 `LockLost` or `LeaseLost` instead of `CancelledError`. The blocking client rejects this option,
 because a thread cannot be cancelled.
 
-None of this stops a write that is in flight. Only its fence does (see `fence`).
+None of this stops a write that is in flight. Only its fence does (see `fences.fence`).
 """
 
 import asyncio

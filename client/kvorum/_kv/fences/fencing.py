@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, LeaseLost
 from kvorum._io.caller import Caller
-from kvorum._kv.enclosing import Block, State, enclosing_blocks, is_exempt
-from kvorum._kv.fence import Fence, Holding, check_cluster, fences_of
-from kvorum._kv.inherited import inherited_blocks
+from kvorum._kv.fences.enclosing import Block, State, enclosing_blocks, is_exempt
+from kvorum._kv.fences.fence import Fence, Holding, check_cluster, fences_of
+from kvorum._kv.fences.inherited import inherited_blocks
 from kvorum_proto.command_pb2 import FENCE_LOST
 from kvorum_proto.wire.rules import FENCE
 

@@ -26,7 +26,7 @@ from kvorum._cleanup import cleanup_manager
 from kvorum._errors import InvalidRequest
 from kvorum._io.loop_thread import calling_thread
 from kvorum._io.process import current_process
-from kvorum._kv.fence import Fence
+from kvorum._kv.fences.fence import Fence
 
 WRITE_POLLS, WRITE_POLL_SECONDS = 500, 0.002
 """How long a release waits for the writes of its block, which may run in another event loop."""

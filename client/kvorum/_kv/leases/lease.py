@@ -17,10 +17,10 @@ from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attri
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
 from kvorum._errors import DeadlineExceeded, InvalidRequest, LeaseExists, LeaseLost
 from kvorum._io.countdown import Countdown
-from kvorum._kv.guard import LossGuard
-from kvorum._kv.lease_keeper import INHERITED, LeaseKeeper, wait_for_key_deletion
-from kvorum._kv.reentry_check import ReentryCheck
-from kvorum._kv.renewal import KeptAliveLease
+from kvorum._kv.leases.guard import LossGuard
+from kvorum._kv.leases.lease_keeper import INHERITED, LeaseKeeper, wait_for_key_deletion
+from kvorum._kv.leases.reentry_check import ReentryCheck
+from kvorum._kv.leases.renewal import KeptAliveLease
 from kvorum._operations import Put, Txn, as_ttl_ms
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch

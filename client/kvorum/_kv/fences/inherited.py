@@ -14,8 +14,8 @@ from contextlib import suppress
 from functools import lru_cache
 
 from kvorum._errors import InvalidRequest
-from kvorum._kv.enclosing import OPT_OUT, Block, State, no_loss
-from kvorum._kv.fence import Fence
+from kvorum._kv.fences.enclosing import OPT_OUT, Block, State, no_loss
+from kvorum._kv.fences.fence import Fence
 
 FENCES_VARIABLE = "KVORUM_FENCES"
 """The fences of the enclosing commands, outermost first and separated by spaces."""

@@ -15,7 +15,7 @@ from kvorum._errors import DeadlineExceeded, UnknownOutcome
 from kvorum._io.caller import Caller
 from kvorum._io.tasks import ignore_error, shielded, start_task
 from kvorum._io.transaction_ids import new_identity
-from kvorum._kv.fencing import lock_seconds
+from kvorum._kv.fences.fencing import lock_seconds
 from kvorum_proto import command_pb2 as wire
 
 _OVERRUN_SECONDS_MAX = 0.05

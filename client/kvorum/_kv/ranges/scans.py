@@ -8,8 +8,8 @@ from kvorum._core import scan as _scan
 from kvorum._core.results import GET
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Pending
-from kvorum._kv.cuts import Cut, LaterWrite, start_page
-from kvorum._kv.timeline import Timeline
+from kvorum._kv.ranges.cuts import Cut, LaterWrite, start_page
+from kvorum._kv.ranges.timeline import Timeline
 from kvorum._operations import UINT32_MAX, glob_of
 from kvorum._types import Bytes, Item, ScanResult
 from kvorum_proto.command_pb2 import Query

@@ -8,10 +8,10 @@ from kvorum._core.results import GET
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
-from kvorum._kv.cuts import Cut, start_page
 from kvorum._kv.key_dict import KeyDict
-from kvorum._kv.scans import RangeScan
-from kvorum._kv.timeline import Revisions, Timeline
+from kvorum._kv.ranges.cuts import Cut, start_page
+from kvorum._kv.ranges.scans import RangeScan
+from kvorum._kv.ranges.timeline import Revisions, Timeline
 from kvorum._operations import TO_THE_END, as_key, range_of, reject_string, start_of
 from kvorum._types import Bytes, Duration, Item
 from kvorum_proto.command_pb2 import Query

@@ -1,0 +1,1 @@
+"""Leases that the client renews, and the notification of their loss."""
