@@ -16,7 +16,6 @@ from kvorum._kv.ranges.timeline import Timeline, key_or_prefix
 from kvorum._operations import FIRST_KEY, TO_THE_END, common_prefix, prefix_end
 from kvorum._recipes.locks.acquisition import is_held_by_parent
 from kvorum._recipes.queues.info import JobState
-from kvorum._transactions.spanning import apply_txn, delete_atomically
 from kvorum._undo.reach import undo_since
 from kvorum._undo.sources import revision_hint
 from kvorum_proto.command_pb2 import ChangeRole, Submission
@@ -29,10 +28,8 @@ __all__ = [
     "ArchiveIOError",
     "InvalidArchive",
     "JobState",
-    "apply_txn",
     "before_prepared_deletes",
     "common_prefix",
-    "delete_atomically",
     "grant_atomically",
     "has_expired",
     "is_held_by_parent",

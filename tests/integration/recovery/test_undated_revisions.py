@@ -7,9 +7,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvorum import Compacted, DeleteRange, DiskFull
-from kvorum._transactions.spanning import DELETED_KEYS_MAX
 from kvorum_cli.commands.delete import _delete_range
 from kvorum_cli.commands.undo_hint import UndoHint
+from kvorum_cli.internals.spanning import DELETED_KEYS_MAX
 from tests.integration.support.restored import restored_cluster
 from tests.kit.cluster import eventually
 

@@ -8,9 +8,9 @@ import pytest
 
 from kvorum import Compacted, InvalidRequest, SeveralPartitions
 from kvorum._kv.ranges.timeline import Timeline
-from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods
+from kvorum_server.api.dashboard.changed_keys import ChangedKeys
 from kvorum_server.api.dashboard.history_browser import (
     describe_change,
     read_change,

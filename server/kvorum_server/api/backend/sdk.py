@@ -24,6 +24,7 @@ from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
 from kvorum._io.tasks import shielded
 from kvorum._kv.leases.lease_keeper import MANAGED_LEASE_MIN
+from kvorum._kv.ranges.scans import get_at
 from kvorum._kv.ranges.timeline import Timeline, item_at, key_or_prefix
 from kvorum._kv.txn_reads import complete_reads, has_truncated_counts
 from kvorum._operations import (
@@ -34,6 +35,7 @@ from kvorum._operations import (
     RecipeKey,
     as_key,
     as_ttl_ms,
+    common_prefix,
     glob_of,
     prefix_end,
     range_of,
@@ -44,9 +46,22 @@ from kvorum._recipes.queues.info import JobState
 from kvorum._recipes.queues.inspection import Inspection
 from kvorum._recipes.queues.keys import Keys
 from kvorum._recipes.recipe import recipe_prefix
-from kvorum._undo.changed_keys import ChangedKeys, Written
-from kvorum._undo.history import Bulk, Change, Selection, Span, as_event, folded
+from kvorum._undo.history import (
+    Bulk,
+    Change,
+    Selection,
+    Span,
+    as_event,
+    folded,
+    is_series,
+    signature_of,
+    writes,
+)
+from kvorum._undo.plan import differences
 from kvorum._undo.reach import undo_since
+from kvorum._undo.removed_ttls import RemovedTtls
+from kvorum._undo.revert import READ_KEYS_MAX
+from kvorum._undo.selection import RevertSelection
 
 __all__ = [
     "DONE",
@@ -55,6 +70,7 @@ __all__ = [
     "MANAGED_LEASE_MIN",
     "QUIET_SECONDS",
     "RANGE",
+    "READ_KEYS_MAX",
     "RESERVED",
     "RETRYABLE_CODES",
     "SILENT",
@@ -62,7 +78,6 @@ __all__ = [
     "Bulk",
     "Caller",
     "Change",
-    "ChangedKeys",
     "CommandCall",
     "Decoder",
     "Dial",
@@ -76,34 +91,41 @@ __all__ = [
     "Paged",
     "QueryCall",
     "RecipeKey",
+    "RemovedTtls",
     "Request",
+    "RevertSelection",
     "Route",
     "RoutingTable",
     "Selection",
     "Span",
     "Stream",
     "Timeline",
-    "Written",
     "archives_of",
     "as_event",
     "as_key",
     "as_ttl_ms",
     "change_catalog",
     "cluster_status",
+    "common_prefix",
     "complete_reads",
     "contenders_of",
+    "differences",
     "folded",
     "from_wire",
+    "get_at",
     "glob_of",
     "groups_without_quorum",
     "has_leaders",
     "has_truncated_counts",
+    "is_series",
     "item_at",
     "key_or_prefix",
     "prefix_end",
     "range_of",
     "recipe_prefix",
     "shielded",
+    "signature_of",
     "stream_backup",
     "undo_since",
+    "writes",
 ]

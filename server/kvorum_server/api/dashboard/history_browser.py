@@ -13,15 +13,14 @@ from kvorum_server.api.backend.sdk import (
     INT64_MAX,
     Bulk,
     Change,
-    ChangedKeys,
     Selection,
     Span,
     Timeline,
-    Written,
     as_event,
     folded,
     key_or_prefix,
 )
+from kvorum_server.api.dashboard.changed_keys import ChangedKeys, Written
 from kvorum_server.api.dashboard.key_browser import (
     PREVIEW_BYTES,
     READ_SECONDS,

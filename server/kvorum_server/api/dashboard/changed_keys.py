@@ -6,18 +6,23 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvorum._errors import InvalidRequest
-from kvorum._kv.ranges.scans import get_at
-from kvorum._kv.ranges.timeline import Timeline
-from kvorum._operations import common_prefix
-from kvorum._types import Item
-from kvorum._undo.history import Change, Span, is_series, signature_of, writes
-from kvorum._undo.plan import Revert, differences
-from kvorum._undo.removed_ttls import RemovedTtls
-from kvorum._undo.revert import READ_KEYS_MAX
-from kvorum._undo.selection import RevertSelection
+from kvorum import InvalidRequest, Item, Revert
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.text.times import from_microseconds
+from kvorum_server.api.backend.sdk import (
+    READ_KEYS_MAX,
+    Change,
+    RemovedTtls,
+    RevertSelection,
+    Span,
+    Timeline,
+    common_prefix,
+    differences,
+    get_at,
+    is_series,
+    signature_of,
+    writes,
+)
 
 UNDO_KEYS_MAX = 200_000
 
