@@ -149,7 +149,7 @@ MUTANTS = (
     ),
     Mutant(
         "free_tasks_of_lost_block",
-        enclosing.Block.end,
+        enclosing.FencedBlock.end,
         "if is_lost and",
         "if False and",
         Script,
@@ -158,7 +158,7 @@ MUTANTS = (
     ),
     Mutant(
         "free_tasks_of_failed_block",
-        enclosing.Block._spares_caller,
+        enclosing.FencedBlock._spares_caller,
         " and self not in _left_by.get()",
         "",
         Program,

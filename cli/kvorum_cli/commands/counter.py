@@ -9,7 +9,7 @@ import click
 from kvorum import AsyncClient, Counter, DeadlineExceeded, Fence, Unavailable
 from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import INT64
-from kvorum_cli.fences import holding_option
+from kvorum_cli.holding import holding_option
 from kvorum_cli.settings import Command, CommandGroup, settings, show_help_without_subcommand
 from kvorum_cli.views.output import name_of, write_json, write_line, write_note
 

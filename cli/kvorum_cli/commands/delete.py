@@ -15,7 +15,7 @@ from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import not_found, optional_bytes, quoted_key
 from kvorum_cli.commands.undo_hint import UndoHint, range_prefix
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import holding_option
+from kvorum_cli.holding import holding_option
 from kvorum_cli.internals.spanning import delete_atomically
 from kvorum_cli.settings import Command, settings
 from kvorum_cli.views.output import (

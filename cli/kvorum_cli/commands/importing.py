@@ -38,7 +38,7 @@ from kvorum_cli.commands.kv import quoted_key
 from kvorum_cli.commands.progress import Show, progress_bar
 from kvorum_cli.commands.undo_hint import UndoHint, shell_prefix
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import holding_option
+from kvorum_cli.holding import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
 from kvorum_cli.internals.features import put_each
 from kvorum_cli.settings import Command, settings

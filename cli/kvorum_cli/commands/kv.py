@@ -16,7 +16,7 @@ import click
 from kvorum_cli.calls import call_on_keys
 from kvorum_cli.commands.env_files import READERS, env_line
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import holding_option
+from kvorum_cli.holding import holding_option
 from kvorum_cli.input_files import empty_stream, input_name, is_stream, open_input
 from kvorum_cli.internals.keys import (
     REQUEST_BYTES_CEILING,

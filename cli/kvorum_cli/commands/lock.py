@@ -17,9 +17,9 @@ import click
 from kvorum import AsyncClient, Job, Lock, Locked
 from kvorum_cli.calls import call
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import CommandFence
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import run_while_held
+from kvorum_cli.holding import CommandFence
 from kvorum_cli.internals.features import has_expired, is_held_by_parent
 from kvorum_cli.settings import Command, Seconds, settings
 from kvorum_cli.views.output import escape, name_of, write_note

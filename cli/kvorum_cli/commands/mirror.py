@@ -13,7 +13,7 @@ import click
 from kvorum import Fence
 from kvorum_cli import settings as global_settings
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import holding_option
+from kvorum_cli.holding import holding_option
 from kvorum_cli.mirror.progress import Display
 from kvorum_cli.mirror.runner import Runner, compare, connected
 from kvorum_cli.mirror.scope import Pair, Scope

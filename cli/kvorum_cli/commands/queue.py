@@ -30,9 +30,9 @@ from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import CommandFence, holding_option
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import released_after_failure, run_while_held
+from kvorum_cli.holding import CommandFence, holding_option
 from kvorum_cli.input_files import standard_output
 from kvorum_cli.internals.features import JobState
 from kvorum_cli.settings import (

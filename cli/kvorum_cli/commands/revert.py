@@ -17,7 +17,7 @@ from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import Point, optional_bytes
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import holding_option
+from kvorum_cli.holding import holding_option
 from kvorum_cli.input_files import open_input
 from kvorum_cli.internals.archive import is_archive
 from kvorum_cli.internals.features import revision_hint

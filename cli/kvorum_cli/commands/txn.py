@@ -31,7 +31,7 @@ from kvorum_cli.calls import call
 from kvorum_cli.commands.kv import item_line, read_file
 from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.fences import holding_option
+from kvorum_cli.holding import holding_option
 from kvorum_cli.internals.spanning import apply_txn
 from kvorum_cli.settings import STANDARD_INPUT, Command, settings
 from kvorum_cli.views.output import (

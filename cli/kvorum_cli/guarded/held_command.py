@@ -24,9 +24,9 @@ from types import TracebackType
 from typing import BinaryIO, NamedTuple, Protocol, Self
 
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop, require_unix
-from kvorum_cli.fences import CommandFence
 from kvorum_cli.guarded import launcher, watchdog
 from kvorum_cli.guarded.terminal import Terminal
+from kvorum_cli.holding import CommandFence
 from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.output import write_note
 from kvorum_proto.text.quoting import as_typed

@@ -17,7 +17,7 @@ from kvorum._io.loop_thread import LoopThread, Work
 from kvorum._io.process import INHERITED, current_process
 
 
-class _Block:
+class _Statement:
     """The state of one `with` statement on a twin.
 
     It ensures that `__aexit__` runs exactly once, even if a signal interrupts the statement.
@@ -44,7 +44,7 @@ class _Block:
 
 
 _entering = threading.local()
-"""Passes the thread's next `_Block` from `_Exit` to `BlockingContext.__enter__`."""
+"""Passes the thread's next `_Statement` from `_Exit` to `BlockingContext.__enter__`."""
 
 
 def _interrupted() -> tuple[type[BaseException], BaseException, None]:
@@ -54,7 +54,7 @@ def _interrupted() -> tuple[type[BaseException], BaseException, None]:
 
 
 async def _leave(
-    original: AbstractAsyncContextManager[Any], block: _Block, *error: Any
+    original: AbstractAsyncContextManager[Any], block: _Statement, *error: Any
 ) -> bool | None:
     if block.has_left:
         return None
@@ -73,7 +73,7 @@ async def _leave_without_with(
     return await original.__aexit__(*error)
 
 
-def _prepare_exit(twin: BlockingContext[Any], block: _Block, *error: Any) -> None:
+def _prepare_exit(twin: BlockingContext[Any], block: _Statement, *error: Any) -> None:
     twin._exiting(block.entered, _exception_in(error))
 
 
@@ -103,7 +103,7 @@ class _Exit:
         if is_lookup_of_stack():
             return functools.partial(_exit_without_with, twin)
         # A `with` statement looks up `__exit__`, which runs this code, just before `__enter__`.
-        block = _entering.block = _Block(twin)
+        block = _entering.block = _Statement(twin)
 
         def dropped(_: object) -> None:
             block.dropped = None
@@ -134,7 +134,7 @@ class BlockingContext[C: AbstractAsyncContextManager[Any]](Blocking[C]):
     def __enter__(self) -> Self:
         block = getattr(_entering, "block", None)
         if block is None or not block.is_entering(self):
-            block = _Block(self)  # entered without a `with` statement
+            block = _Statement(self)  # entered without a `with` statement
 
         is_statement = block.dropped is not None
         local = self._activate()

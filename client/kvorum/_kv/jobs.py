@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from kvorum._io.caller import Caller
-from kvorum._kv.fences.enclosing import Block, State
+from kvorum._kv.fences.enclosing import FencedBlock, State
 from kvorum._kv.fences.fence import Fence
 
 
@@ -21,7 +21,7 @@ class Completion:
     """The error of the latest transaction. The exit of the job's `with` block then returns the job
     to the queue, even if the application has caught that error.
     """
-    block: Block | None = None
+    block: FencedBlock | None = None
     """The default fence of the job's block, if it has one."""
 
     def set_state(self, state: State) -> None:

@@ -30,7 +30,7 @@ from kvorum._kv.leases.reentry_check import ReentryCheck
 from kvorum._operations import as_payload, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant
-from kvorum._recipes.mirror import Mirror, mirrored, read_state
+from kvorum._recipes.range_state import RangeState, read_state, watch_states
 from kvorum._types import Bytes, Duration
 from kvorum._types.coordination import Participant
 
@@ -196,7 +196,7 @@ class Party:
         """
         state = None
         try:
-            async with aclosing(mirrored(self._client, self._prefix)) as states:
+            async with aclosing(watch_states(self._client, self._prefix)) as states:
                 async for state in states:
                     if not state.is_partial:
                         yield _members(state)
@@ -205,7 +205,7 @@ class Party:
                 raise
 
 
-def _members(state: Mirror) -> tuple[Participant, ...]:
+def _members(state: RangeState) -> tuple[Participant, ...]:
     return tuple(participant(key, value) for key, value in sorted(state.items()))
 
 

@@ -19,7 +19,7 @@ from kvorum._exit_stacks import is_lookup_of_stack
 
 
 @dataclass(eq=False)
-class Block:
+class TransactionBlock:
     is_manual: bool = False
     initial_write_count: int = 0
 
@@ -28,16 +28,16 @@ class Blocks:
     """The blocks of one transaction."""
 
     def __init__(self) -> None:
-        self.outermost: Block | None = None
+        self.outermost: TransactionBlock | None = None
         self.write_count = 0
         self.nested_error: BaseException | None = None
         """The error of a nested block that prevents the commit."""
-        self._open: list[Block] = []
-        self._expected: weakref.ref[Block] | None = None
+        self._open: list[TransactionBlock] = []
+        self._expected: weakref.ref[TransactionBlock] | None = None
 
-    def expect(self) -> Block:
+    def expect(self) -> TransactionBlock:
         """Return the block for a statement that is about to enter the transaction."""
-        block = Block()
+        block = TransactionBlock()
         # The reference is weak, so that a lookup without an entry, as by `hasattr`, has no effect.
         self._expected = weakref.ref(block)
         return block
@@ -45,7 +45,7 @@ class Blocks:
     def enter(self) -> None:
         expected = None if self._expected is None else self._expected()
         self._expected = None
-        block = expected or Block(is_manual=True)
+        block = expected or TransactionBlock(is_manual=True)
         block.initial_write_count = self.write_count
         if self.outermost is None:
             self.outermost = block
@@ -56,7 +56,7 @@ class Blocks:
             )
         self._open.append(block)
 
-    def exit(self, block: Block | None, error: BaseException | None) -> bool:
+    def exit(self, block: TransactionBlock | None, error: BaseException | None) -> bool:
         """End `block`, or a manual block if `block` is not open. Return whether it was nested."""
         self._expected = None
         if block in self._open:
@@ -79,7 +79,7 @@ class Blocks:
 
 
 class ExitOfBlock:
-    """A descriptor for `__aexit__` that passes the statement's `Block` to `method`."""
+    """A descriptor for `__aexit__` that passes the statement's `TransactionBlock` to `method`."""
 
     def __init__(self, method: Callable[..., Awaitable[None]]) -> None:
         self.__wrapped__ = method  # `unittest.mock` detects async methods through this name

@@ -16,7 +16,7 @@ from kvorum._blocking import (
 from kvorum._kv.jobs import AnyJob
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.new_jobs import AnyQueue
-from kvorum._transactions.blocks import Block, ExitOfBlock
+from kvorum._transactions.blocks import ExitOfBlock, TransactionBlock
 from kvorum._transactions.transactions import Transaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._types import Bytes, Duration
@@ -45,7 +45,7 @@ class TypedTransaction[T]:
         error: BaseException | None,
         traceback: TracebackType | None,
         *,
-        _block: Block | None = None,
+        _block: TransactionBlock | None = None,
     ) -> None:
         await Transaction.__aexit__(self._transaction, kind, error, traceback, _block=_block)
 

@@ -3,7 +3,7 @@
 from kvorum._kv.ranges import cuts
 from kvorum._kv.ranges.reservation import Reservation
 from kvorum_proto.command_pb2 import Query
-from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.commands.lock_table import LockTable
 
 
 def read_floor_with_pages(patch):

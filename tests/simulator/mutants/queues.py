@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum._kv.fences.enclosing import Block
+from kvorum._kv.fences.enclosing import FencedBlock
 from kvorum._recipes.queues.job import Job
 from kvorum._recipes.queues.turns import Turn, Turns
 from kvorum_proto.command_pb2 import StoredJob
@@ -102,10 +102,10 @@ def unblock_failed_job(patch: pytest.MonkeyPatch) -> None:
 
 def leave_grouped_job_unfenced(patch: pytest.MonkeyPatch) -> None:
     """The block of a job in a group does not fence its writes."""
-    original = Block.start
+    original = FencedBlock.start
 
     def start(self, *arguments):
         original(self, *arguments)
         self.leave_context()
 
-    patch.setattr(Block, "start", start)
+    patch.setattr(FencedBlock, "start", start)

@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
-from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.commands.lock_table import LockTable
 from kvorum_server.kv.commands.txn import TxnExecution as Txn
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection

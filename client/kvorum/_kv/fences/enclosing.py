@@ -38,7 +38,7 @@ _probe: ContextVar[None] = ContextVar("kvorum context probe")
 """Identifies a context: `reset` accepts a token only in the context that has created it."""
 _left_by: ContextVar[frozenset[_Scope]] = ContextVar("kvorum failed blocks", default=frozenset())
 """The failed blocks that have left this task, or an ancestor of it, running."""
-_unmarked: WeakKeyDictionary[asyncio.AbstractEventLoop, set[Block]] = WeakKeyDictionary()
+_unmarked: WeakKeyDictionary[asyncio.AbstractEventLoop, set[FencedBlock]] = WeakKeyDictionary()
 """The blocks that have failed since the last `_mark_tasks`."""
 
 
@@ -102,7 +102,7 @@ def _remove(scope: _Scope) -> None:
     _scopes.set(tuple([one for one in _scopes.get() if one is not scope]))
 
 
-class Block(_Scope):
+class FencedBlock(_Scope):
     """The default fence of one `with` block.
 
     Enter it in the application's context before the acquisition, and call `leave_context` there
@@ -206,7 +206,7 @@ class Block(_Scope):
         return self._failed_in() is calling_thread() and self not in _left_by.get()
 
 
-class Acquired(Block):
+class Acquired(FencedBlock):
     """The default fence of one `acquire`."""
 
     __slots__ = ("_is_dropped",)
@@ -252,7 +252,7 @@ def _mark_tasks(loop: asyncio.AbstractEventLoop) -> None:
         block._is_marked = True
 
 
-def enclosing_blocks(inherited: Sequence[Block] = ()) -> list[Block]:
+def enclosing_blocks(inherited: Sequence[FencedBlock] = ()) -> list[FencedBlock]:
     """Return the latest hold's block of each lock that fences a write here, of all clusters.
 
     The `inherited` blocks enclose the whole process.
@@ -265,7 +265,7 @@ def enclosing_blocks(inherited: Sequence[Block] = ()) -> list[Block]:
     for scope in scopes:
         if scope.state is State.ENTERING or scope.is_over():
             continue
-        if not isinstance(scope, Block):
+        if not isinstance(scope, FencedBlock):
             blocks.clear()
         elif scope.state is State.FAILED and scope._spares_caller():
             continue
@@ -291,14 +291,14 @@ def dropping_acquisitions() -> Generator[None]:
 
 def is_exempt() -> bool:
     """Return whether an `unfenced` block hides the fences of the process from this context."""
-    return any(not (isinstance(scope, Block) or scope.is_over()) for scope in _scopes.get())
+    return any(not (isinstance(scope, FencedBlock) or scope.is_over()) for scope in _scopes.get())
 
 
 def is_in_unfenced() -> bool:
     """Return whether the caller is inside its own `unfenced` block, rather than in a task that
     such a block has started.
     """
-    return any(not isinstance(scope, Block) and scope.is_at_home() for scope in _scopes.get())
+    return any(not isinstance(scope, FencedBlock) and scope.is_at_home() for scope in _scopes.get())
 
 
 class _Unfenced(AbstractContextManager[None, None]):

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, LeaseLost
 from kvorum._io.caller import Caller
-from kvorum._kv.fences.enclosing import Block, State, enclosing_blocks, is_exempt
+from kvorum._kv.fences.enclosing import FencedBlock, State, enclosing_blocks, is_exempt
 from kvorum._kv.fences.fence import Fence, Holding, check_cluster, fences_of
 from kvorum._kv.fences.inherited import inherited_blocks
 from kvorum_proto.command_pb2 import FENCE_LOST
@@ -29,7 +29,7 @@ class Fencing:
 
     __slots__ = ("blocks", "fences")
 
-    def __init__(self, fences: Sequence[Fence], blocks: Sequence[Block]) -> None:
+    def __init__(self, fences: Sequence[Fence], blocks: Sequence[FencedBlock]) -> None:
         self.fences = fences
         self.blocks = blocks
 
@@ -107,7 +107,7 @@ class Fencing:
         return self.blocks[-1].remedy if self.blocks else ""
 
 
-def _still_fences(caller: Caller, block: Block) -> bool:
+def _still_fences(caller: Caller, block: FencedBlock) -> bool:
     """Return False if `block` has released its hold, and raise if it is known to have lost it."""
     # In this order, because another thread may end the block, which resets `loss`.
     reason, state = block.loss(), block.state
@@ -121,7 +121,7 @@ def _still_fences(caller: Caller, block: Block) -> bool:
     return True
 
 
-def _left_running(caller: Caller, block: Block) -> LeaseLost:
+def _left_running(caller: Caller, block: FencedBlock) -> LeaseLost:
     """Return the error for work that a failed block has left running, and log the first one,
     because such work is often not awaited.
     """
@@ -145,7 +145,7 @@ def lock_seconds(iteration_seconds: float) -> float:
     return max(LOCK_SECONDS, ITERATIONS_PER_WRITE * iteration_seconds)
 
 
-async def _until_left(caller: Caller, block: Block, deadline: float) -> None:
+async def _until_left(caller: Caller, block: FencedBlock, deadline: float) -> None:
     # The block may belong to another thread's event loop, so this polls.
     polls = 0
     while block.state is State.LEAVING:
@@ -175,7 +175,7 @@ def fencing_of(holding: Holding, *, by_default: bool = True) -> Fencing | None:
     return Fencing(fences_of(holding), blocks) if blocks or holding is not None else None
 
 
-def default_blocks() -> list[Block]:
+def default_blocks() -> list[FencedBlock]:
     """Return the holds that fence a write here without `holding`."""
     try:
         inherited = inherited_blocks()

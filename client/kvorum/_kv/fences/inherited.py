@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import lru_cache
 
 from kvorum._errors import InvalidRequest
-from kvorum._kv.fences.enclosing import OPT_OUT, Block, State, no_loss
+from kvorum._kv.fences.enclosing import OPT_OUT, FencedBlock, State, no_loss
 from kvorum._kv.fences.fence import Fence
 
 FENCES_VARIABLE = "KVORUM_FENCES"
@@ -23,7 +23,7 @@ MARKERS_VARIABLE = "KVORUM_FENCE_MARKERS"
 """A JSON object with the path and the `_place` of each fence's marker."""
 
 
-class _Inherited(Block):
+class _Inherited(FencedBlock):
     __slots__ = ("_marker",)
 
     remedy = f"{OPT_OUT}, or unset {FENCES_VARIABLE}"
@@ -53,7 +53,7 @@ def inherited_fences() -> list[Fence]:
     return _fences(os.environ.get(FENCES_VARIABLE, ""))
 
 
-def inherited_blocks() -> Sequence[Block]:
+def inherited_blocks() -> Sequence[FencedBlock]:
     """Return the inherited holds that fence writes by default."""
     fences = os.environ.get(FENCES_VARIABLE)
     if not fences:
@@ -63,7 +63,7 @@ def inherited_blocks() -> Sequence[Block]:
 
 
 @lru_cache(maxsize=1)
-def _blocks(fences: str, markers: str) -> list[Block]:
+def _blocks(fences: str, markers: str) -> list[FencedBlock]:
     by_fence = _markers(markers)
     exclusive = filter(is_exclusive, _fences(fences))
     return [_Inherited(fence, by_fence.get(str(fence))) for fence in exclusive]

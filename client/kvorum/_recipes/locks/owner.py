@@ -6,7 +6,7 @@ from types import FrameType
 from weakref import ref
 
 from kvorum._io.loop_thread import calling_thread
-from kvorum._kv.fences.enclosing import Acquired, Block, is_in_unfenced
+from kvorum._kv.fences.enclosing import Acquired, FencedBlock, is_in_unfenced
 
 _recorded: ContextVar[frozenset[ref[Owner]]] = ContextVar("kvorum owners", default=frozenset())
 """The owners of the acquisitions that have started in this context, or before it was copied."""
@@ -39,7 +39,7 @@ class Owner:
         task = current_task()
         self.thread = ref(calling_thread())
         self._task = None if task is None else ref(task)
-        self.block: Block | None = None
+        self.block: FencedBlock | None = None
         self.blocks_loop = is_blocking and task is not None
         self.can_move = False
         self.helper_frame: FrameType | None = None
@@ -53,7 +53,7 @@ class Owner:
             recorded = frozenset([owner for owner in recorded if owner() is not None])
         _recorded.set(recorded | {ref(self)})
         if fences and is_entry:
-            self.block = Block().enter()
+            self.block = FencedBlock().enter()
         elif fences and not is_in_unfenced():
             self.block = Acquired().enter()
 

@@ -2,7 +2,7 @@
 
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_proto.wire.fences import fences_in
-from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.commands.lock_table import LockTable
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import SUMMARY
 from kvorum_server.kv.sessions.lease import LeaseTable

@@ -17,7 +17,7 @@ replicas do not know the new deadline (see ``LeaseTable.create``).
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Query, Submission
 from kvorum_proto.wire.fences import fences_in
-from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.commands.lock_table import LockTable
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.mvcc import Versions, lease_of

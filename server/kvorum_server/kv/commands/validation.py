@@ -51,7 +51,7 @@ from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
 from kvorum_server.config.options import Config
-from kvorum_server.kv.commands.locks import deleted_keys
+from kvorum_server.kv.commands.lock_table import deleted_keys
 from kvorum_server.kv.commands.queues.stored import is_id
 from kvorum_server.kv.rejection import Rejection, check_token, duplicate_key
 from kvorum_server.kv.sessions.request_ids import check_request

@@ -6,7 +6,12 @@ from typing import NamedTuple
 from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
 from kvorum_proto.wire.fences import fences_in
 from kvorum_proto.wire.queue_keys import HELD, LINE, PAYLOAD, digits_of, ordered_by, ordered_by_put
-from kvorum_server.kv.commands.locks import deleted_keys, is_in_range, key_of, shared_increments
+from kvorum_server.kv.commands.lock_table import (
+    deleted_keys,
+    is_in_range,
+    key_of,
+    shared_increments,
+)
 from kvorum_server.types import TO_THE_END
 
 Span = tuple[bytes, bytes]

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import JSON, InvalidRequest, LeaseLost, LockLost, Put, unfenced
 from kvorum._core.results import PUT
-from kvorum._kv.fences.enclosing import Block
+from kvorum._kv.fences.enclosing import FencedBlock
 from kvorum._kv.fences.fence import Fence
 from kvorum._kv.fences.fencing import fencing_of
 from kvorum_proto import command_pb2 as wire
@@ -175,7 +175,7 @@ def test_reads_and_coordination_work_in_a_lost_block():
 
 def test_block_of_another_cluster_does_not_fence():
     async def program(kv):
-        block = Block()
+        block = FencedBlock()
         block.start(Fence(b"another", b"\0lock\0{l}\x0007", 7), "l", lambda: "it is lost")
         for write in ("put", "put_many", "2pc"):
             await WRITES[write](kv, "k")

@@ -33,7 +33,7 @@ from kvorum_proto.wire.queue_keys import (
     ordered_by_put,
     queue_of,
 )
-from kvorum_server.kv.commands.locks import LockTable, locked, sequential_range
+from kvorum_server.kv.commands.lock_table import LockTable, locked, sequential_range
 from kvorum_server.kv.commands.queues.jobs import Jobs
 from kvorum_server.kv.commands.queues.release_0_9 import RawWrites, add_at_level_9
 from kvorum_server.kv.commands.queues.search import JobSearch

@@ -16,7 +16,7 @@ from kvorum_proto.wire.queue_keys import (
     PAYLOAD,
     digits_of,
 )
-from kvorum_server.kv.commands.locks import LockTable, locked, sequential_range
+from kvorum_server.kv.commands.lock_table import LockTable, locked, sequential_range
 from kvorum_server.kv.commands.queues.stored import AFTER_IDS, StoredQueue, is_id
 from kvorum_server.kv.versions.mvcc import Versions
 

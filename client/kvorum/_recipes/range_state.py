@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import Query
 PAUSE_SECONDS = 0.05
 
 
-class Mirror(dict[bytes, bytes]):
+class RangeState(dict[bytes, bytes]):
     """The keys and values of a range at `revision`."""
 
     revision = 0
@@ -30,7 +30,7 @@ async def read_state(
     *,
     limit: int = 0,
     timeout: Duration | None = None,
-) -> Mirror:
+) -> RangeState:
     """Read up to `limit` keys under `prefix` at one revision; 0 means no limit."""
     while True:
         with suppress(Compacted):  # compacted between two pages; restart
@@ -42,35 +42,35 @@ async def _read(
     prefix: RecipeKey,
     limit: int,
     timeout: Duration | None,
-) -> Mirror:
+) -> RangeState:
     caller = client._caller
     table, timeout = await caller.connect("scan", timeout)
     route = caller.route(table, prefix)
-    mirror = Mirror()
+    state = RangeState()
     start: bytes = prefix
     while True:
         query = Query()
         read = query.range
         read.key, read.range_end = start, prefix_end(prefix)
-        read.revision = mirror.revision
-        read.limit = limit - len(mirror) if limit else 0
+        read.revision = state.revision
+        read.limit = limit - len(state) if limit else 0
         read.allows_short_page = True
         page = await caller.query(route, query, RANGE, timeout)
-        mirror.revision = mirror.revision or page.revision
+        state.revision = state.revision or page.revision
         for item in page.items:
-            mirror[item.key] = item.value
-        if not page.more or 0 < limit <= len(mirror):
-            return mirror
+            state[item.key] = item.value
+        if not page.more or 0 < limit <= len(state):
+            return state
         start = page.next_key
 
 
-async def mirrored(
+async def watch_states(
     client: KeyValue,
     prefix: RecipeKey,
     *,
     limit: int = 0,
     on_outage: Callable[[], None] | None = None,
-) -> AsyncGenerator[Mirror]:
+) -> AsyncGenerator[RangeState]:
     """Yield a dict of the keys and values under `prefix`, initially and after each change.
 
     The keys are read at one revision. A watch then applies each change to the dict, in place and in
@@ -83,26 +83,26 @@ async def mirrored(
     Only the first read can fail in an outage. With `on_outage`, call that and keep trying instead.
     """
     try:
-        mirror = await read_state(client, prefix, limit=limit)
+        state = await read_state(client, prefix, limit=limit)
     except Unavailable, DeadlineExceeded:
         if on_outage is None:
             raise
         on_outage()
-        mirror = await _reread(client, prefix, limit)
+        state = await _reread(client, prefix, limit)
     while True:
-        yield mirror
+        yield state
         with suppress(Compacted):
-            begin = mirror.revision + 1
+            begin = state.revision + 1
             async with _watch(client, prefix, prefix_end(prefix), from_revision=begin) as watch:
                 async for event in watch:
                     if event.kind == "delete":
-                        mirror.pop(event.key, None)
+                        state.pop(event.key, None)
                     else:
-                        mirror[event.key] = event.value
-                    mirror.revision = event.revision
-                    mirror.is_partial = watch._has_buffered(event.revision)
-                    yield mirror
-        mirror = await _reread(client, prefix, limit)
+                        state[event.key] = event.value
+                    state.revision = event.revision
+                    state.is_partial = watch._has_buffered(event.revision)
+                    yield state
+        state = await _reread(client, prefix, limit)
 
 
 def _watch(client: KeyValue, start: bytes, end: bytes, **options: Any) -> Watch:
@@ -112,7 +112,7 @@ def _watch(client: KeyValue, start: bytes, end: bytes, **options: Any) -> Watch:
     return watch
 
 
-async def _reread(client: KeyValue, prefix: RecipeKey, limit: int) -> Mirror:
+async def _reread(client: KeyValue, prefix: RecipeKey, limit: int) -> RangeState:
     """Read the keys under `prefix` again, and retry during outages such as leader elections."""
     while True:
         with suppress(Unavailable, DeadlineExceeded):

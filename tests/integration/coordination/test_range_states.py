@@ -1,6 +1,6 @@
 """Tests of the classes from which the client library builds locks and elections.
 
-A ``Contender`` is a client's entry in a wait queue. A ``Mirror`` is an in-memory copy of a key
+A ``Contender`` is a client's entry in a wait queue. A ``RangeState`` is an in-memory copy of a key
 range. Wait timeouts are tested here too.
 """
 
@@ -13,7 +13,7 @@ import pytest
 from kvorum import AsyncClient, DeadlineExceeded, Locked
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import contend, participant
-from kvorum._recipes.mirror import mirrored, read_state
+from kvorum._recipes.range_state import read_state, watch_states
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._recipes.wait_timeout import WaitTimer
 from tests.kit.cluster import Cluster, reusable_cluster
@@ -33,16 +33,16 @@ def client(kv: AsyncClient) -> RecipeClient:
 
 
 async def test_mirror_shows_every_contender_change(client: RecipeClient) -> None:
-    prefix = recipe_prefix("test", "mirror")
-    async with aclosing(mirrored(client, prefix)) as states:
+    prefix = recipe_prefix("test", "state")
+    async with aclosing(watch_states(client, prefix)) as states:
         assert await anext(states) == {}
         first = await contend(client.leases, prefix, ttl_ms=9000, value=b"one")
         second = await contend(client.leases, prefix, ttl_ms=9000, value=b"two")
         assert second.token > first.token
         assert await anext(states) == {first.key: b"one"}
-        mirror = await anext(states)
-        assert mirror == {first.key: b"one", second.key: b"two"}
-        assert mirror.revision == second.token
+        state = await anext(states)
+        assert state == {first.key: b"one", second.key: b"two"}
+        assert state.revision == second.token
         assert participant(second.key, b"two").token == second.token
         assert await read_state(client, prefix, limit=1) == {first.key: b"one"}
         await first.leave()
@@ -52,7 +52,7 @@ async def test_mirror_shows_every_contender_change(client: RecipeClient) -> None
 
 async def test_mirror_reloads_after_compaction(kv: AsyncClient, client: RecipeClient) -> None:
     prefix = recipe_prefix("test", "compacted")
-    async with aclosing(mirrored(client, prefix)) as states:
+    async with aclosing(watch_states(client, prefix)) as states:
         assert await anext(states) == {}
         gone = await contend(client.leases, prefix, ttl_ms=9000)
         await gone.leave()

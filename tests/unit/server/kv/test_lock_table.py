@@ -13,7 +13,7 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
 )
 from kvorum_server.config.options import Config
-from kvorum_server.kv.commands.locks import LockTable, is_in_range
+from kvorum_server.kv.commands.lock_table import LockTable, is_in_range
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.mvcc import Versions
 from kvorum_server.storage.overlay import Overlay
