@@ -245,7 +245,7 @@ groups:
             writes that add data. Raise storage_quota_bytes, or delete keys and run 'kvorum compact
             --keep 1 --reclaim'. Compaction discards the history, so if you need 'kvorum revert',
             raise the quota.
-          manual: docs/operate/disk-space.md#storage-quota
+          manual: docs/operate/sizing.md#storage-quota
       - alert: KvorumQuotaFilling
         expr: kvorum_storage_used_bytes / (kvorum_storage_quota_bytes > 0) > 0.8
         for: 10m
@@ -255,7 +255,7 @@ groups:
           description: >-
             The node uses more than 80% of its storage quota. Writes that add data are rejected at
             100%. Delete keys, shorten the history, or raise storage_quota_bytes.
-          manual: docs/operate/disk-space.md#storage-quota
+          manual: docs/operate/sizing.md#storage-quota
       - alert: KvorumLimitNearlyReached
         # Without the instance, so that a leader change does not restart the alert.
         expr: max by (job, limit) (kvorum_limit_used / kvorum_limit_capacity) >= 0.8
@@ -294,7 +294,7 @@ groups:
             lose the writes of that period. Check that 'kvorum backup follow' is running, and read
             its log. If you no longer use it, run 'kvorum backup unfollow{{ with $labels.archive }}
             {{ . }}{{ end }}'.
-          manual: docs/operate/monitoring.md#archive-lag
+          manual: docs/operate/backup.md#backup-alerts
       - alert: KvorumArchiveDamaged
         expr: max by (job, archive) (kvorum_archive_damaged) == 1
         for: 5m
@@ -305,7 +305,7 @@ groups:
             The archive has a missing or corrupt object. Some times cannot be restored. 'kvorum
             doctor' names the object, and 'kvorum backup inspect' lists the times that remain. Check
             the storage.
-          manual: docs/operate/monitoring.md#archive-damage-and-gaps
+          manual: docs/operate/backup.md#backup-alerts
       - alert: KvorumArchiveGap
         # Ends after a day, because a gap cannot be filled.
         expr: time() - (max by (job, archive) (kvorum_archive_gap_timestamp_seconds) != 0) < 86400
@@ -317,7 +317,7 @@ groups:
             The archive has a gap that ended less than a day ago. The times in the gap cannot be
             restored. 'kvorum doctor' shows them, and the log of 'kvorum backup follow' names the
             cause.
-          manual: docs/operate/monitoring.md#archive-damage-and-gaps
+          manual: docs/operate/backup.md#backup-alerts
       - alert: KvorumBackupTooOld
         # For nightly backups: one was missed, and its retries have failed too.
         expr: time() - (job:kvorum_group_backup_timestamp_seconds:min != 0) > 36 * 3600
@@ -329,7 +329,7 @@ groups:
             The last backup of a partition is more than 36 hours old. A restore would lose all
             writes since then. Check the backup job, for example with 'journalctl -u kvorum-backup',
             and run 'kvorum backup save FILE'.
-          manual: docs/operate/monitoring.md#backups
+          manual: docs/operate/backup.md#backup-alerts
       - alert: KvorumNoBackup
         # The delay gives a new or restored cluster time for its first nightly backup.
         expr: job:kvorum_group_backup_timestamp_seconds:min == 0

@@ -244,7 +244,7 @@ def _of_undo(nodes: list[NodeStatus]) -> Iterator[Problem]:
         f"because the history of partition {group.group} fills its budget of "
         f"{human_size(group.undo_budget_bytes)} on {node.name}",
         f"{age} of this traffic need a budget of about {human_size(size_bytes)} per node: raise "
-        "undo_bytes_max (see 'Sizing the budget' in docs/operate/disk-space.md), or lower "
+        "undo_bytes_max (see 'History for undo' in docs/operate/sizing.md), or lower "
         "undo_age_ms and keep older states with 'kvorum backup follow'",
     )
 

@@ -397,8 +397,8 @@ MUTANTS = (
         "timeouts under load",
     ),
     # Disk space
-    Mutant(space.discard_needed_replica, "docs/operate/disk-space.md", profiles.scarce_space),
-    Mutant(space.keep_stranded_replica, "docs/operate/disk-space.md", profiles.scarce_space),
+    Mutant(space.discard_needed_replica, "docs/operate/sizing.md", profiles.scarce_space),
+    Mutant(space.keep_stranded_replica, "docs/operate/sizing.md", profiles.scarce_space),
     # Reads across partitions
     Mutant(cuts.read_floor_with_pages, "design: reads", profiles.remote_fences, "reads"),
     Mutant(cuts.scan_past_locks, "design: reads", profiles.remote_fences, "reads"),
