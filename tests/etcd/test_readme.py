@@ -9,6 +9,6 @@ def test_etcdctl_walkthrough_matches_the_readme(cluster, tmp_path):
     for default, node in zip(DEFAULT_ENDPOINTS.split(","), cluster.nodes, strict=True):
         block = block.replace(default, node.address)
     commands = steps(block)
-    assert len(commands) == 3
+    assert len(commands) == 2
     for command, expected in commands:
         assert run(command, cluster.endpoints, tmp_path) == expected, f"$ {command}"

@@ -71,7 +71,7 @@ def test_cert_show_reads_standard_input(kvorum: Shell) -> None:
 def test_rollback_with_a_failed_read_keeps_the_value(kvorum: Shell) -> None:
     revision = kvorum.json("put", "app/name", "old")["revision"]
     kvorum("put", "app/name", "new")
-    script = recipe("guide/moving-keys.md", "--at 5")
+    script = recipe("guide/undo.md", "--at 5")
     for at, code, value in ((revision + 1000, 5, "new\n"), (revision, 0, "old\n")):
         bash(kvorum, script.replace("--at 5", f"--at {at}"), code)
         assert kvorum("get", "app/name") == value

@@ -36,15 +36,12 @@ PAGES = (
     "docs/guide/client.md",
     "docs/guide/coordination.md",
     "docs/guide/data-model.md",
-    "docs/guide/moving-keys.md",
+    "docs/guide/locks.md",
     "docs/guide/queues.md",
     "docs/guide/transactions.md",
     "docs/guide/undo.md",
     "docs/guide/values.md",
     "docs/reference/errors.md",
-    "docs/reference/locks.md",
-    "docs/reference/recipes.md",
-    "docs/reference/transactions.md",
 )
 """Documents whose Python blocks run as examples, with the default endpoints replaced.
 

@@ -13,7 +13,7 @@ from httpx2 import AsyncClient as HttpClient
 from kvorum import AsyncClient, Client, Lock
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster
 
-GUIDE = Path(__file__).parents[3] / "docs/guide/coordination.md"
+GUIDE = Path(__file__).parents[3] / "docs/guide/locks.md"
 REQUESTS = 3
 
 

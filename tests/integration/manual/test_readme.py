@@ -15,6 +15,7 @@ import pytest
 from tests.kit.cluster import UNREACHABLE, free_ports, running_cluster
 from tests.kit.docs import DEFAULT_ENDPOINTS, ROOT, run, steps, tour_block
 
+CLIENT_GUIDE = "docs/guide/client.md"
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.+-]+")
 
 pytestmark = pytest.mark.timeout(120)
@@ -29,15 +30,12 @@ def output_after(page: str, block: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("shell", "steps_min", "program", "consensus"),
-    [
-        ("README.md", 8, "README.md", "raft"),
-        ("docs/reference/cli.md", 10, "docs/guide/client.md", "paxos"),
-    ],
+    ("shell", "steps_min", "consensus"),
+    [("README.md", 6, "raft"), ("docs/reference/cli.md", 10, "paxos")],
     ids=["README", "docs"],
 )
 async def test_shell_and_python_walkthroughs_match_the_docs(
-    shell: str, steps_min: int, program: str, consensus: str, tmp_path: Path
+    shell: str, steps_min: int, consensus: str, tmp_path: Path
 ) -> None:
     commands = steps(tour_block(shell, "console").replace("127.0.0.1:9", UNREACHABLE))
     assert len(commands) >= steps_min
@@ -47,12 +45,12 @@ async def test_shell_and_python_walkthroughs_match_the_docs(
         for command, expected in commands:
             shown = await asyncio.to_thread(run, command, cluster.endpoints, tmp_path)
             assert TIME.sub("TIME", shown) == TIME.sub("TIME", expected), f"$ {command}"
-        code = tour_block(program, "python")
+        code = tour_block(CLIENT_GUIDE, "python")
         assert DEFAULT_ENDPOINTS in code
         local = code.replace(DEFAULT_ENDPOINTS, cluster.endpoints)
         python = [sys.executable, "-c", local]
         shown = await asyncio.to_thread(run, python, cluster.endpoints, tmp_path)
-        assert shown == output_after(program, code)
+        assert shown == output_after(CLIENT_GUIDE, code)
 
 
 @pytest.mark.timeout(300)
