@@ -6,6 +6,8 @@ prefix: it is added to requests and partition lookups, and stripped from respons
 The internal keys of locks, elections and queues start with a zero byte and are not translated. Each
 such key contains the name of its lock, election or queue, and that name already has the prefix (see
 `_recipes.recipe`).
+
+Nodes see ordinary keys, so permissions, watches and transactions need no support for namespaces.
 """
 
 from collections.abc import Iterable

@@ -3,6 +3,10 @@
 A read round (see ``reads.py``) proves that the log up to some index has every write that was
 committed before some time. That stays true in later terms and roles, so the bound outlasts the
 leader. It does not outlast the process, because the time is from the node's monotonic clock.
+
+A follower measures its staleness from when it sent a heartbeat response. That response counts only
+after the leader has confirmed a later round, and the follower has applied that round's commit
+index.
 """
 
 

@@ -5,6 +5,14 @@ index and confirms its leadership with a heartbeat to a quorum. Once the quorum 
 that index is applied, the state contains every write acknowledged before the read arrived.
 
 A follower requests such an index from the leader, and serves the read after applying that index.
+The follower's read is safe under these rules:
+
+- A read uses only a request that was sent after the read arrived. The ids of requests and rounds
+  are never reused.
+- A request confirms the leader for that request alone. Unless the two replicas are a write quorum,
+  the leader runs a read round.
+- The response advances the follower's commit index only if the follower's entry at that index is of
+  the current term.
 """
 
 from dataclasses import dataclass, field

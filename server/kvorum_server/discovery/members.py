@@ -8,6 +8,8 @@ failed reconnect.
 A node publishes the list only if it can reach a majority of the catalog's voters. Otherwise an
 isolated node would report all other nodes as dead and direct clients to itself, although it cannot
 serve them.
+
+A hung machine remains in the responses for about eight seconds, and two nodes may briefly disagree.
 """
 
 from kvorum_server.config.initial_cluster import split_address

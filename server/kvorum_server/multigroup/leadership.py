@@ -11,7 +11,8 @@ A node uses this module in these cases:
 - Another node should lead so that the load is balanced (see ``balancing.py``).
 
 A replica that is behind (``ConsensusCore.is_behind``) is never chosen here. As the leader, it could
-not respond to any request, even a lease renewal, until it had applied its backlog.
+not respond to any request, even a lease renewal, until it had applied its backlog. Such a replica
+still campaigns and votes, because it may have the only log that can win.
 """
 
 from collections.abc import Collection

@@ -5,6 +5,9 @@ placement with the group's configuration and takes one step at a time, which is 
 blocked change has a one-line reason, shown by ``kvorum status``.
 
 A voter cannot be demoted to a learner in one step. It is removed and added again with a new id.
+
+No progress is kept in memory, so any leader can continue. A step is taken only if a quorum of the
+resulting voters is responsive, and a leaving node leaves the catalog group last.
 """
 
 from collections.abc import Callable, Collection

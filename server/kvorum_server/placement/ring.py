@@ -6,6 +6,11 @@ on the ring. Each partition covers a range of tokens, and its position is the st
 Walking clockwise from a partition's position orders the nodes, and the first ones hold the
 partition's replicas. Adding or removing a node leaves the order of the others unchanged, so few
 replicas move.
+
+That alone is unbalanced with a few dozen partitions, and balancing by count alone would move all of
+them. The load is therefore bounded: where zones and weights allow, the replica counts of two nodes
+differ by at most one. The result depends on the cluster's history, and ignores the size of
+partitions.
 """
 
 from bisect import bisect_left

@@ -7,7 +7,8 @@ The leader sends a snapshot instead if the retained segments exceed their *budge
 earlier entries too.
 
 To the consensus algorithm, such a follower is in the state SNAPSHOT (see ``consensus/progress.py``)
-until it needs only entries that the leader has in memory.
+until it needs only entries that the leader has in memory. After a leader change or a restart, the
+follower needs a snapshot.
 """
 
 from collections import deque

@@ -3,6 +3,9 @@
 The chunks use the same peer stream as all other messages, so the simulator can delay, drop,
 duplicate and interrupt them. Installation is a single write-ahead log record (see
 ``multigroup/replica_registry.py``).
+
+An interrupted transfer restarts from the beginning. On a link with high latency,
+``snapshot_window`` limits the throughput.
 """
 
 import itertools

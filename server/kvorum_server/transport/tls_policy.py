@@ -1,4 +1,9 @@
-"""TLS requirements for callers, which are checked before authentication and authorization."""
+"""TLS requirements for callers, which are checked before authentication and authorization.
+
+The port accepts both plaintext and TLS, and the handshake only requests a client certificate. A
+running cluster can therefore migrate to TLS without a second address, and a rejected caller gets a
+readable error instead of a TLS alert.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

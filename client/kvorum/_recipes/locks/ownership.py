@@ -10,6 +10,8 @@
 A decorated call is a block. An entry without a statement, as by `ExitStack`, counts as the
 object's `acquire()`, because its exit cannot be identified either. An ambiguous use is rejected at
 the acquisition, because a rejected release would leak the lock.
+
+The owner is not inferred from stacks and executors, because that can give a lock two holders.
 """
 
 from collections.abc import Iterator

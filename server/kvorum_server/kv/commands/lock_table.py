@@ -10,6 +10,10 @@ Locks block not only other transactions, but also plain puts and gets. A conflic
 rejected as LOCKED instead of waiting, so deadlocks are impossible. A query holds no locks, and may
 wait briefly (see ``replica/reads.py``). If a lease expires, the deletion of its locked keys is
 postponed until they are unlocked.
+
+A lock is held for a round trip, so exclusive locks would limit a hot counter to one transaction per
+round trip. With shared increments, the commit computes the sum, and a get waits until no increment
+is prepared.
 """
 
 from collections.abc import Iterator

@@ -7,6 +7,9 @@ are overdue. A request does not wait for that:
 * A query cannot write. It waits while the leader proposes the expiry of its keys, and the client
   gets BUSY only if that takes too long (see ``replica/reads.py``).
 
+A read reports an expired key as absent only after its deletion is committed, because a later leader
+could otherwise return the key again.
+
 A locked key stays until it is unlocked. Stale reads, and reads while the disk is full, do not
 wait and may return an overdue key.
 

@@ -9,6 +9,10 @@ the entry that wrote the value, and a key changes its layout only when it is wri
   which is recognized by its length. The event has a second copy of the value.
 * Below level 5, the value is stored like a small one.
 
+Counting, listing or deleting keys thus reads no large values. RocksDB's blob files are not used,
+because the binding's iterator loads every blob that it passes, and their garbage collection needs
+an unpredictable amount of free space.
+
 A reference followed by its value is a complete version. That form exists only in memory.
 See ``kv/rows.py`` for the tables, the version header and chunks.
 """

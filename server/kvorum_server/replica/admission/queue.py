@@ -2,6 +2,11 @@
 
 They wait unparsed and in their order of arrival. Connections take turns, so a client with a few
 commands does not wait for another client's whole bulk load.
+
+Unlike a rejection with BUSY, waiting preserves the order of a client's commands. A command that is
+withdrawn or past its deadline is dropped, because it could overwrite a newer write. The deadline is
+on the leader's clock, so time in a relay or a socket counts. Cleanup, such as the release of a
+lock, is never dropped.
 """
 
 import math

@@ -5,7 +5,10 @@ pending job, which is blocked meanwhile: it *follows* the running one. If the ru
 the two are merged. The end of a lease runs no code here, so a job that has lost its claim is merged
 by the next claim of it, or the next put with its key.
 
-Nothing here can fail, so each method can be part of a commit.
+Nothing here can fail, so each method can be part of a commit. A put with a key is therefore never
+rejected. Two simpler rules for merging break ordinary programs. The latest value with the earliest
+time would deliver tomorrow's reminder in an hour. Replacing a failed run with the pending job would
+lose the retries of a poller that schedules its next run first.
 """
 
 from kvorum_proto.command_pb2 import JobOptions, StoredJob
