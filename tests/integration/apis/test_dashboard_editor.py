@@ -1,9 +1,10 @@
 """The dashboard's editor writes what was typed, and does not lose it."""
 
+import re
 from pathlib import Path
 
 import pytest
-from playwright.async_api import expect
+from playwright.async_api import Route, expect
 
 from tests.integration.support.dashboard import EDITING, MARKUP, click, confirm, dashboard, follow
 
@@ -21,7 +22,7 @@ async def test_editor_writes_only_the_revision_that_it_showed(tmp_path: Path) ->
         await expect(page.locator("#value")).to_contain_text("theirs")
         await expect(page.locator("#history")).to_contain_text("theirs")
         await click(page, "Save")
-        await expect(page.locator(".editor")).to_contain_text("nothing was written")
+        await expect(page.locator(".editor")).to_contain_text("another write changed")
         await click(page, "Cancel")
         await click(page, "Edit")
         await value.press("Control+End")
@@ -108,3 +109,57 @@ async def test_new_key_has_the_name_as_typed_unless_escapes_are_chosen(tmp_path:
         await expect(page.locator(".breadcrumbs .escape")).to_have_text("\\xff\\n")
         stored = {item.key: item.value async for item in kv.scan(prefix="cfg/")}
         assert stored == {b"cfg/C:\\new\\table": b"a\\tb", b"cfg/\xff\n": b""}
+
+
+async def test_write_whose_response_is_lost_is_not_reported_as_rejected(tmp_path: Path) -> None:
+    async def send_twice(route: Route) -> None:
+        """Act like a browser whose connection was closed before the response to a write."""
+        if route.request.method != "GET":
+            assert (await route.fetch()).ok
+        await route.continue_()
+
+    async def lose_response(route: Route) -> None:
+        await route.fetch()
+        await route.fulfill(status=502, body="Bad Gateway")
+
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        value, outcome = page.get_by_label("Value"), page.locator(".success")
+        await page.route(re.compile(r"api/(key|change)\?"), send_twice)
+        await page.goto("#/keys")
+        await click(page, "New key")
+        await page.get_by_label("Key", exact=True).fill("k")
+        await value.fill("created")
+        await click(page, "Save")
+        await expect(page.locator("#value")).to_have_text("created")
+
+        await kv.put("leased", "first", ttl=600)
+        await page.goto("#/key?key=leased")
+        await click(page, "Edit")
+        await value.fill("edited")
+        await click(page, "Save")
+        await click(page, "Edit")
+        await click(page, "Delete")
+        await confirm(page, "Delete")
+        await expect(page.locator(".editor fieldset")).to_have_count(0)
+        (deletion,) = await kv.history("leased", limit=1)
+        await page.goto(f"#/key?key=leased&revision={deletion.revision}")
+        await click(page, "Undo this write")
+        await confirm(page, "Restore")
+        await expect(outcome).to_contain_text("Restored the key")
+        versions = [event.value for event in await kv.history("leased")]
+        assert versions == [b"edited", b"", b"edited", b"first"]
+
+        await kv.put_many({f"{{app}}/{number}": "" for number in range(30)})
+        await kv.delete_range(prefix="{app}/")
+        await page.goto("#/keys")
+        await click(page, "Show recent changes")
+        await follow(page, "deleted 30 keys")
+        await click(page, "Undo this change")
+        await confirm(page, "Undo")
+        await expect(outcome).to_contain_text("No keys are left to revert. Already undone: 30")
+
+        await page.goto("#/key?key=k")
+        await click(page, "Edit")
+        await page.route(re.compile(r"api/key\?.*revision=[1-9]"), lose_response)
+        await click(page, "Save")
+        await expect(page.locator(".editor")).to_contain_text("may or may not have been applied")

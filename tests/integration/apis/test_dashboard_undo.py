@@ -1,11 +1,13 @@
 """The dashboard compares versions, and undoes single writes and bulk changes."""
 
 import asyncio
+import re
 from pathlib import Path
 
 import pytest
 from playwright.async_api import expect
 
+from kvorum import Put
 from tests.integration.support.dashboard import (
     EDITING,
     MARKUP,
@@ -13,6 +15,7 @@ from tests.integration.support.dashboard import (
     confirm,
     dashboard,
 )
+from tests.kit.cluster import eventually
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -34,7 +37,7 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
         await expect(dialog.locator("ins")).to_have_text("+ a + <b> + c + d")
         await kv.put(MARKUP, "theirs")
         await restore.click()
-        await expect(versions).to_contain_text("Nothing was written")
+        await expect(versions).to_contain_text("Another write has changed the key")
         await undo.click()
         await expect(dialog.locator("del")).to_have_text("- theirs")
         await restore.click()
@@ -56,7 +59,7 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
         await kv.put("session", "plain")
         leased = await kv.put("session", "plain", ttl=600)
         await page.goto(f"#/key?key=session&revision={leased.revision}")
-        await expect(versions).to_contain_text("Sets a TTL")
+        await expect(versions).to_contain_text("Sets a TTL or lease of 10 min.")
         await undo.click()
         await restore.click()
         await expect(versions).to_contain_text("Restored the key")
@@ -81,9 +84,49 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
         await page.goto(f"#/key?key=claim&revision={(await kv.delete('claim')).revision}")
         await expect(versions.locator(".success")).to_have_count(0)
         await undo.click()
+        await expect(dialog).to_contain_text("will not expire, because this version had a lease")
         await restore.click()
-        await expect(versions).to_contain_text("cannot be restored")
-        assert await kv.get("claim") is None
+        await expect(versions).to_contain_text("Restored the key")
+        assert not (await kv.get("claim")).lease
+
+
+async def test_undo_restores_the_expiry_or_warns_before_the_confirmation(tmp_path: Path) -> None:
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        versions, dialog = page.locator("#versions"), page.get_by_role("dialog")
+        await kv.put("expiring", "value", ttl=2)
+        for key, ttls, shown in (
+            ("shortened", (7200, 900, 600), r"Sets a TTL or lease of 11\d min"),
+            ("extended", (600, 900, 7200), r"Sets a TTL or lease of \d min"),
+        ):
+            _, second, _ = [await kv.put(key, "same", ttl=ttl) for ttl in ttls]
+            await page.goto(f"#/key?key={key}&revision={second.revision}")
+            await expect(page.locator(".breadcrumbs")).to_contain_text(key)
+            await click(page, "Undo this write")
+            await expect(dialog).to_contain_text(re.compile(shown))
+            await confirm(page, "Restore")
+            await expect(versions).to_contain_text("Already undone")
+            lease = await kv.lease_info((await kv.get(key)).lease, of_key=key)
+            assert ttls[0] - 100 < lease.remaining < ttls[0]
+
+        async def has_expired() -> bool:
+            return await kv.get("expiring") is None
+
+        await eventually(has_expired, "the key has expired")
+        (expiry,) = await kv.history("expiring", limit=1)
+        await page.goto(f"#/key?key=expiring&revision={expiry.revision}")
+        await click(page, "Undo this write")
+        await expect(dialog).to_contain_text(re.compile("without a TTL.* has expired"))
+        await confirm(page, "Restore")
+        await expect(versions).to_contain_text("The key has the value that it had before")
+        item = await kv.get("expiring")
+        assert (item.value, item.lease) == (b"value", 0)
+
+        for ttl in (7200, 900, 600):
+            await kv.txn(then=[Put(f"{{app}}/{number}", "same", ttl=ttl) for number in range(30)])
+        await page.goto("#/keys?prefix={app}/")
+        await click(page, "Show recent changes")
+        await page.get_by_role("link", name="changed 30 keys").nth(1).click()
+        await expect(page.locator("#change")).to_contain_text("skips 30 keys with a later write")
 
 
 async def test_undo_refreshes_the_history_and_warns_of_later_writes(tmp_path: Path) -> None:
@@ -136,7 +179,9 @@ async def test_prefix_delete_is_one_row_and_is_undone_after_confirmation(tmp_pat
         assert sorted(values) == [b"newer"] + [b"old"] * 28
         await confirm(other_tab, "Undo")
         outcome = other_tab.locator(".success")
-        await expect(outcome).to_contain_text("Nothing was written. Already undone: 28 keys.")
+        await expect(outcome).to_contain_text(
+            "No keys are left to revert. Already undone: 28 keys."
+        )
         await page.reload()
         await expect(page.locator("#change")).to_contain_text("Already undone: 28 keys.")
         await expect(page.locator("#change button")).to_have_count(0)

@@ -59,7 +59,7 @@ from kvorum._undo.history import (
 )
 from kvorum._undo.plan import differences
 from kvorum._undo.reach import undo_since
-from kvorum._undo.removed_ttls import RemovedTtls
+from kvorum._undo.removed_ttls import RemovedTtls, TtlClock
 from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum._undo.selection import RevertSelection
 
@@ -100,6 +100,7 @@ __all__ = [
     "Span",
     "Stream",
     "Timeline",
+    "TtlClock",
     "archives_of",
     "as_event",
     "as_key",

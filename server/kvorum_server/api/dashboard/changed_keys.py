@@ -103,12 +103,16 @@ class ChangedKeys:
         )
         # The target is the last microsecond before the change. An undated change has the time 0.
         plan = Revert(caller, from_microseconds(max(0, self.first.time_us - 1)))
+        rows = differences(before, after, selection, self.removed_ttls())
+        await plan._fill(rows, table, diff=False)
+        return plan
+
+    def removed_ttls(self) -> RemovedTtls:
+        """Return the TTLs that the keys have lost in this change or later."""
         starts: dict[int, int] = {}
         for written in self.keys:
             starts[written.group] = min(written.before, starts.get(written.group, written.before))
-        ttls = RemovedTtls(self.timeline, starts)
-        await plan._fill(differences(before, after, selection, ttls), table, diff=False)
-        return plan
+        return RemovedTtls(self.timeline, starts)
 
     async def _items(self, revision_of: Callable[[Written], int]) -> AsyncIterator[Item]:
         keys = [written for written in self.keys if revision_of(written)]

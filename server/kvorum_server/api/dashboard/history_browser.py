@@ -13,6 +13,7 @@ from kvorum_server.api.backend.sdk import (
     INT64_MAX,
     Bulk,
     Change,
+    RemovedTtls,
     Selection,
     Span,
     Timeline,
@@ -188,19 +189,21 @@ async def _progress(client: AsyncClient, change: ChangedKeys) -> Progress:
             if event.item.mod_revision > revisions.get(event.item.key, INT64_MAX):
                 rewritten.add(event.item.key)
     later = [written for written in change.keys if written.key in rewritten]
+    ttls = change.removed_ttls()
     undone = 0
     for start in range(0, len(later), COMPARED_KEYS_MAX):
         batch = later[start : start + COMPARED_KEYS_MAX]
         current = await client.get_many([written.key for written in batch], timeout=READ_SECONDS)
         earlier = await asyncio.gather(*(change.item(written, written.before) for written in batch))
-        undone += sum(
-            _content(item) == _content(current[written.key])
-            for written, item in zip(batch, earlier, strict=True)
-        )
+        for written, item in zip(batch, earlier, strict=True):
+            undone += await _is_restored(item, current[written.key], ttls)
     pending = [written for written in change.keys if written.key not in rewritten]
     return Progress(pending, undone, len(later) - undone)
 
 
-def _content(item: Item | None) -> tuple[bytes, bool] | None:
+async def _is_restored(earlier: Item | None, current: Item | None, ttls: RemovedTtls) -> bool:
+    if earlier is None or current is None:
+        return earlier is current
     # An undo restores a TTL as a new lease, so the lease ids are not compared.
-    return None if item is None else (item.value, bool(item.lease))
+    is_alike = earlier.value == current.value and bool(earlier.lease) == bool(current.lease)
+    return is_alike and not await ttls.is_shortened(earlier, current)

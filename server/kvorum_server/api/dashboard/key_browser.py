@@ -3,6 +3,10 @@
 Keys and values are sent as base64, and the browser formats them. Lease ids are sent as strings,
 because JavaScript rounds large integers. Reads with ``max_staleness=0`` accept any replica, however
 stale, so they work without a quorum.
+
+Browsers and proxies resend a request whose response was lost, possibly to another node, so a write
+can conflict with its own first attempt. A write therefore also succeeds if the key is already in
+the requested state, and a conflict never claims that nothing was written.
 """
 
 import asyncio
@@ -23,6 +27,7 @@ from kvorum import (
     Unavailable,
 )
 from kvorum_server.api.backend.sdk import glob_of, item_at, prefix_end, range_of
+from kvorum_server.api.dashboard.expiry import expires_in, expiry_of
 from kvorum_server.api.dashboard.overview import Json
 from kvorum_server.api.dashboard.viewer import Range, readable_ranges
 from kvorum_server.auth.permissions import Permissions
@@ -195,22 +200,21 @@ def _row(entry: LevelEntry) -> Json:
     }
 
 
-async def read_key(client: AsyncClient, key: bytes, revision: int) -> Json:
+async def read_key(client: AsyncClient, key: bytes, revision: int, *, with_expiry: bool) -> Json:
     """Return `key` with its whole value and TTL, at `revision` or, if that is 0, as it is now.
 
-    If no leader responds, read from any replica and set ``stale`` in the result.
+    If no leader responds, read from any replica and set ``stale`` in the result. `with_expiry` adds
+    the `Expiry` of a version that has a lease, which may require a search of the history.
     """
     is_stale = False
     try:
-        item = await item_at(
-            lambda at: client.get(key, revision=at, timeout=READ_SECONDS), revision
-        )
+        item = await _version(client, key, revision)
     except Unavailable, DeadlineExceeded:
         is_stale = True
         item = await client.get(key, revision=revision, max_staleness=0, timeout=READ_SECONDS)
     if item is None:
         return {"item": None, "stale": is_stale}
-    fields = {
+    fields: Json = {
         "value_base64": encode(item.value),
         "revision": item.mod_revision,
         "create_revision": item.create_revision,
@@ -218,7 +222,13 @@ async def read_key(client: AsyncClient, key: bytes, revision: int) -> Json:
         "lease": str(item.lease or ""),
         "ttl": await _ttl_of(client, item) if item.lease and not is_stale else None,
     }
+    if with_expiry and item.lease:
+        fields["expiry"] = (await expiry_of(client, item, READ_SECONDS))._asdict()
     return {"item": fields, "stale": is_stale}
+
+
+async def _version(client: AsyncClient, key: bytes, revision: int) -> Item | None:
+    return await item_at(lambda at: client.get(key, revision=at, timeout=READ_SECONDS), revision)
 
 
 async def _ttl_of(client: AsyncClient, item: Item) -> Json | None:
@@ -229,23 +239,28 @@ async def _ttl_of(client: AsyncClient, item: Item) -> Json | None:
 
 
 async def write_key(
-    client: AsyncClient, key: bytes, value: bytes | None, revision: int, *, keep_ttl: bool = True
-) -> Json:
-    """Set `key` to `value`, or delete the key if `value` is None.
+    client: AsyncClient,
+    key: bytes,
+    value: bytes,
+    revision: int,
+    *,
+    ttl: float | None = None,
+    keep_ttl: bool = False,
+) -> None:
+    """Set `key` to `value` if the key was last written at `revision`. 0 requires an absent key.
 
-    Raise Conflict unless the key was last written at `revision`. 0 requires an absent key.
+    Otherwise raise Conflict, unless the key already has that value and TTL.
     """
-    if value is None:
-        unchanged = client.mod_revision(key) == revision
-        result = await client.txn(when=[unchanged], then=[Delete(key)])
-        if result.succeeded:
-            return {"revision": result.revision}
-    else:
-        # Only the mod revision of `expected` is compared.
-        expected = Item(key, b"", 0, revision, 0) if revision else None
-        with suppress(Conflict):
-            written = await client.compare_and_set(key, value, expected=expected, keep_ttl=keep_ttl)
-            return {"revision": written.revision}
+    # Only the mod revision of `expected` is compared.
+    expected = Item(key, b"", 0, revision, 0) if revision else None
+    with suppress(Conflict):
+        await client.compare_and_set(key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl)
+        return
+    current = await client.get(key)
+    if current is not None and current.value == value:
+        has_kept_ttl = keep_ttl and 0 < current.create_revision <= revision
+        if has_kept_ttl or await expires_in(client, current, ttl, READ_SECONDS):
+            return
     if not revision:
         raise Conflict(
             "the key already exists; choose another name, or open the key to edit it", None
@@ -253,27 +268,31 @@ async def write_key(
     raise _changed_since(revision)
 
 
-async def restore_expiring(client: AsyncClient, key: bytes, earlier: int, revision: int) -> Json:
-    """Like `write_key`, but write the version at the revision `earlier` with its remaining TTL."""
-    plan = await client.revert(key, to=earlier, only=("restore", "change"), dry_run=True)
-    # The plan fails if the key changes later, so this check leaves no gap.
-    current = await client.get(key)
-    if (current.mod_revision if current else 0) != revision:
+async def delete_key(client: AsyncClient, key: bytes, revision: int) -> None:
+    """Delete `key` if it was last written at `revision`. Raise Conflict if it still exists."""
+    result = await client.txn(when=[client.mod_revision(key) == revision], then=[Delete(key)])
+    if not result.succeeded and await client.get(key) is not None:
         raise _changed_since(revision)
-    if not plan.writes:
+
+
+async def restore_expiring(client: AsyncClient, key: bytes, earlier: int, revision: int) -> None:
+    """Like `write_key`, but write the version at the revision `earlier` with its remaining TTL."""
+    version = await _version(client, key, earlier)
+    if version is None or not version.lease:
         raise InvalidRequest(
-            "this version cannot be restored, because it would have expired, belongs to a lease "
-            "that the key has left, or differs only by an earlier expiry; edit the key instead"
+            f"the key had no TTL or lease at revision {earlier}; omit expiring_version"
         )
-    await client.apply_revert(plan)
-    (written,) = await client.history(key, limit=1)
-    return {"revision": written.revision}
+    expiry = await expiry_of(client, version, READ_SECONDS)
+    if expiry.obstacle:
+        raise InvalidRequest(f"{expiry.obstacle}; try again to restore the value without a TTL")
+    ttl = None if expiry.is_attached else expiry.remaining_seconds
+    await write_key(client, key, version.value, revision, ttl=ttl, keep_ttl=expiry.is_attached)
 
 
 def _changed_since(revision: int) -> Conflict:
     return Conflict(
-        f"nothing was written, because the key was changed or deleted after revision {revision}; "
-        "review the current value and try again",
+        f"another write changed or deleted the key after revision {revision}; review the current "
+        "value and try again",
         None,
     )
 

@@ -93,7 +93,7 @@ class Dashboard:
             web.get("/api/keys", self._api(self._keys)),
             web.get("/api/key", self._api(_key)),
             web.put("/api/key", self._api(self._write)),
-            web.delete("/api/key", self._api(self._write)),
+            web.delete("/api/key", self._api(self._delete)),
             web.get("/api/history", self._api(_history, self._history_client)),
             web.get("/api/change", self._api(self._change, self._history_client)),
             web.delete("/api/change", self._api(self._change, self._history_client)),
@@ -253,19 +253,18 @@ class Dashboard:
         return await undo_change(client, change)
 
     async def _write(self, request: web.Request, client: AsyncClient) -> Json:
-        """Write or delete a key, if its revision still equals the query parameter ``revision``.
+        """Write a key, if its revision still equals the query parameter ``revision``.
 
         Other sites cannot send this request: a browser first asks for permission to send a
         cross-origin PUT or DELETE, which the node never grants.
         """
         self._require_editing()
         key = _bytes(request, "key_base64")
-        if request.method == "DELETE":
-            return await key_browser.write_key(client, key, None, _integer(request, "revision", 1))
         revision = _integer(request, "revision", 0)
         if earlier := _integer(request, "expiring_version", 0, default="0"):
             self._backends.backend(caller_of(request)).check_credentials(request.path)
-            return await key_browser.restore_expiring(client, key, earlier, revision)
+            await key_browser.restore_expiring(client, key, earlier, revision)
+            return {}
         try:
             value = await BodyReader(request, self._value_bytes_max).read_all()
         except BodyTooLarge:
@@ -276,7 +275,15 @@ class Dashboard:
             )
         self._backends.backend(caller_of(request)).check_credentials(request.path)
         keep_ttl = "permanent" not in request.query
-        return await key_browser.write_key(client, key, value, revision, keep_ttl=keep_ttl)
+        await key_browser.write_key(client, key, value, revision, keep_ttl=keep_ttl)
+        return {}
+
+    async def _delete(self, request: web.Request, client: AsyncClient) -> Json:
+        """Like `_write`, but delete the key."""
+        self._require_editing()
+        key = _bytes(request, "key_base64")
+        await key_browser.delete_key(client, key, _integer(request, "revision", 1))
+        return {}
 
 
 def _uncached(body: Json) -> web.Response:
@@ -298,7 +305,8 @@ def _status_of(error: KvorumError) -> int:
 
 async def _key(request: web.Request, client: AsyncClient) -> Json:
     revision = _integer(request, "revision", 0, default="0")
-    return await key_browser.read_key(client, _bytes(request, "key_base64"), revision)
+    key = _bytes(request, "key_base64")
+    return await key_browser.read_key(client, key, revision, with_expiry="expiry" in request.query)
 
 
 async def _history(request: web.Request, client: AsyncClient) -> Json:

@@ -28,5 +28,5 @@ export const postJson = (path, message) => request(path, {}, {
 /** Like `request`, and then refresh the view. A failed write may also have changed something, or met a change. */
 export const write = (path, query, options) => request(path, query, options).finally(refreshView);
 
-/** Return the message for the `error` of a write. */
-export const writeFailure = (error) => (error.status ? error.message : `The write may or may not have been applied: ${error.message}`);
+/** Return the message for the `error` of a write. A node or proxy can send a 5xx status after the write was applied. */
+export const writeFailure = (error) => (error.status < 500 ? error.message : `The write may or may not have been applied: ${error.message}`);

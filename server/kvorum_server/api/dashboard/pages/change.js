@@ -64,7 +64,8 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
     update(outcome, element("p", {}, "Undoing …"));
     try {
       const result = await send("DELETE");
-      update(outcome, success(result.reverted ? `Reverted ${counted(result.reverted, "key")}. ` : "Nothing was written. ",
+      // If the browser has resent the request, its first attempt has reverted the keys that count as already undone.
+      update(outcome, success(result.reverted ? `Reverted ${counted(result.reverted, "key")}. ` : "No keys are left to revert. ",
         skipped(result, "Skipped"), link("keys", { prefix, delimiter }, "Show the keys")));
     } catch (error) {
       actions.hidden = false;

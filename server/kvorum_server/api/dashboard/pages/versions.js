@@ -5,6 +5,7 @@ import { escape, toArray, toBase64Url } from "./bytes.js";
 import { confirmed, failure, success } from "./confirm.js";
 import { difference } from "./diff.js";
 import { button, element, note, onRefresh, update } from "./dom.js";
+import { duration } from "./format.js";
 import { link } from "./links.js";
 import { nameElement } from "./text.js";
 import { mayEdit, readOnlyNote } from "./viewer.js";
@@ -13,21 +14,29 @@ const valueOf = (item) => item && atob(item.value_base64);
 
 const isSame = (one, other) => one?.value_base64 === other?.value_base64 && one?.lease === other?.lease;
 
-// A restored TTL is a new lease, so the lease ids are not compared.
-const isRestored = (earlier, current) => earlier?.value_base64 === current?.value_base64 && !earlier?.lease === !current?.lease;
+/** Return the reason why the TTL or lease of `version` cannot be restored, if there is one. */
+const obstacleOf = (version) => version?.expiry?.obstacle;
 
-/** Return the elements that show the change from the item `before` to `after`. Null means absent. */
-function changes(before, after) {
-  const shown = [];
-  if (!before !== !after) shown.push(element("p", {}, after ? "Creates the key." : "Deletes the key."));
-  else if (before?.lease !== after?.lease) shown.push(element("p", {}, after.lease ? "Sets a TTL or lease." : "Removes the TTL or lease."));
-  return [...shown, difference(valueOf(before), valueOf(after))];
+/** Return whether the `current` item has everything that can be restored of `version`. */
+function isRestored(version, current) {
+  if (version?.value_base64 !== current?.value_base64) return false;
+  return version?.lease ? version.expiry.is_current || Boolean(obstacleOf(version)) : !current?.lease;
+}
+
+/** Return the elements that show the change from the item `before` to `after`, which has a TTL of `seconds`. Null means absent. */
+function changes(before, after, seconds) {
+  const sentences = [];
+  if (!before !== !after) sentences.push(after ? "Creates the key." : "Deletes the key.");
+  if (after?.lease && after.lease !== before?.lease) sentences.push(`Sets a TTL or lease${seconds ? ` of ${duration(seconds)}` : ""}.`);
+  if (after && !after.lease && before?.lease) sentences.push("Removes the TTL or lease.");
+  return [...sentences.map((sentence) => element("p", {}, sentence)), difference(valueOf(before), valueOf(after))];
 }
 
 /** Create the section for the write that produced the state of `key` at `revision`. */
 export function versionSection(key, revision, delimiter) {
   const query = { key_base64: toBase64Url(key) };
-  const read = (at) => request("api/key", { ...query, revision: at });
+  const readCurrent = async () => (await request("api/key", query)).item;
+  const readVersion = async (at) => (await request("api/key", { ...query, revision: at, expiry: "" })).item;
   const previousRevision = (item) => Math.max(1, (item?.revision ?? revision) - 1);
   const other = element("input", { type: "number", min: "1", placeholder: "previous" });
   const form = element("form", { class: "search" }, element("label", {}, "Compare with revision", other), element("button", {}, "Compare"));
@@ -43,14 +52,16 @@ export function versionSection(key, revision, delimiter) {
   function offers(before, item, current) {
     if (!mayEdit(key)) return [readOnlyNote("this key")];
     const hasUndo = !against && !isSame(before, item);
-    if (hasUndo && current?.revision !== item?.revision && isRestored(before, current)) {
+    const restoring = (label) => (item && !isRestored(item, current) ? [button(label, () => restore(revision, item))] : []);
+    if (hasUndo && isRestored(before, current)) {
       // Right after the undo, a button in the same position would invite the mistake again.
-      const redo = item && !hasWritten ? [button("Redo this write", () => restore(item, revision, item))] : [];
-      return [note("Already undone: the key is as it was before this write."), ...redo];
+      const redo = hasWritten ? [] : restoring("Redo this write");
+      if (obstacleOf(before)) return [note("The key has the value that it had before this write. Its earlier TTL or lease cannot be restored."), ...redo];
+      if (current?.revision !== item?.revision) return [note("Already undone: the key is as it was before this write."), ...redo];
     }
     return [
-      ...(hasUndo ? [button("Undo this write", () => restore(before, previousRevision(item), item))] : []),
-      ...(item && !isSame(item, current) ? [button("Restore this version", () => restore(item, revision, item))] : []),
+      ...(hasUndo ? [button("Undo this write", () => restore(before && previousRevision(item), item))] : []),
+      ...restoring("Restore this version"),
     ];
   }
 
@@ -60,12 +71,12 @@ export function versionSection(key, revision, delimiter) {
     actions.replaceChildren();
     let fallback = [];
     try {
-      const [{ item }, { item: current }] = await Promise.all([read(revision), read(0)]);
+      const [item, current] = await Promise.all([readVersion(revision), readCurrent()]);
       // A version can be restored even if the other one cannot be read, for example after a compaction.
       fallback = offers(item, item, current);
-      const before = !against && item?.version === 1 ? null : (await read(against || previousRevision(item))).item;
+      const before = !against && item?.version === 1 ? null : await readVersion(against || previousRevision(item));
       if (own !== loads) return;
-      update(result, ...changes(before, item));
+      update(result, ...changes(before, item, item?.expiry?.ttl_seconds));
       actions.replaceChildren(...offers(before, item, current));
     } catch (error) {
       if (own !== loads) return;
@@ -82,21 +93,33 @@ export function versionSection(key, revision, delimiter) {
     return events.some((event) => event.revision > Number(revision));
   }
 
-  /** Write the item `target`, which was read at `at`, if the user confirms it and the key has not changed meanwhile. */
-  async function restore(target, at, shown) {
+  /** Return the `current` item, the `target` that a restore of the version at `at` writes, and the `warnings` about it. */
+  async function planRestore(at, shown) {
+    const [current, version] = await Promise.all([readCurrent(), at && readVersion(at)]);
+    const obstacle = obstacleOf(version);
+    const warnings = [
+      ...(await hasLaterWrite(shown, current) ? ["The key was written again later. This also replaces that change."] : []),
+      ...(obstacle ? [`The key is restored without a TTL and will not expire, because ${obstacle}.`] : []),
+    ];
+    return { current, target: obstacle ? { ...version, lease: "" } : version, warnings };
+  }
+
+  /** Write the version at the revision `at`, or delete the key for null, if the user confirms it and the key has not changed meanwhile. */
+  async function restore(at, shown) {
+    const plan = await planRestore(at, shown).catch((error) => update(outcome, failure(`Cannot read the key: ${error.message}.`)));
+    if (!plan || !result.isConnected) return;
+    const { current, target, warnings } = plan;
+    const verb = target ? "Restore" : "Delete";
+    if (!await confirmed(`${verb} this key?`, verb, element("p", {}, nameElement(key)), ...warnings.map(failure),
+      ...changes(current, target, target?.expiry?.remaining_seconds))) return;
+    hasWritten = true;
+    const expiry = target?.lease ? { expiring_version: at } : { permanent: "" };
     try {
-      const { item: current } = await read(0);
-      const verb = target ? "Restore" : "Delete";
-      const warning = await hasLaterWrite(shown, current) ? [failure("The key was written again later. This also replaces that change.")] : [];
-      if (!result.isConnected) return;
-      if (!await confirmed(`${verb} this key?`, verb, element("p", {}, nameElement(key)), ...warning, ...changes(current, target))) return;
-      hasWritten = true;
-      const expiry = target?.lease ? { expiring_version: at } : { permanent: "" };
-      const written = await write("api/key", { ...query, revision: current?.revision ?? 0, ...expiry },
+      await write("api/key", { ...query, revision: current?.revision ?? 0, ...expiry },
         target ? { method: "PUT", body: toArray(valueOf(target)) } : { method: "DELETE" });
-      update(outcome, success(`${verb}d the key at revision ${written.revision}. `, link("key", { key: escape(key), delimiter }, "Show the key")));
+      update(outcome, success(`${verb}d the key. `, link("key", { key: escape(key), delimiter }, "Show the key")));
     } catch (error) {
-      update(outcome, failure(error.status === 409 ? "Nothing was written, because the key has changed. Try again to review it." : writeFailure(error)));
+      update(outcome, failure(error.status === 409 ? "Another write has changed the key. Try again to review it." : writeFailure(error)));
     }
   }
 
