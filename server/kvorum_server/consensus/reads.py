@@ -5,7 +5,8 @@ index and confirms its leadership with a heartbeat to a quorum. Once the quorum 
 that index is applied, the state contains every write acknowledged before the read arrived.
 
 A follower requests such an index from the leader, and serves the read after applying that index.
-The follower's read is safe under these rules:
+Values then do not pass through the leader, but the read waits for the follower's disk, and fails
+over to the leader only after an election timeout. It is safe under these rules:
 
 - A read uses only a request that was sent after the read arrived. The ids of requests and rounds
   are never reused.

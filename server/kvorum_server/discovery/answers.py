@@ -2,7 +2,8 @@
 
 A node is authoritative only for its own zones. It returns REFUSED for other zones and for zone
 transfers (AXFR and IXFR), and never recurses. Records reflect the node's current view of the
-cluster, so their TTL is short (``records.TTL_SECONDS``).
+cluster, so their TTL is short (``records.TTL_SECONDS``). DNSSEC and dynamic updates are not
+supported.
 
 A node returns SERVFAIL if it has no reliable view of the cluster. The name ``leader.<zone>``
 resolves to the leader of the first partition, and also gets SERVFAIL if the node knows no healthy

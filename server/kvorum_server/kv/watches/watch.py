@@ -8,6 +8,8 @@ reconnects or was paused simply advances until it merges with the others.
 
 Old events are read from storage and new ones from memory (see ``changes``), but the same code
 delivers both. No event can therefore be lost or duplicated when a watch catches up.
+
+A watch of idle keys needs progress notifications, or compaction would pass its position.
 """
 
 from bisect import bisect_left, insort
