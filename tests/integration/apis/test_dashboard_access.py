@@ -121,11 +121,45 @@ async def test_revoked_permission_clears_the_value_and_history(tmp_path: Path) -
             assert SECRET not in await tab.content()
 
 
-async def test_certificate_has_no_logout_and_its_revocation_ends_access(tmp_path: Path) -> None:
+async def test_certificate_logs_in_its_user_until_it_is_revoked(tmp_path: Path) -> None:
     async with (
         two_tabs(tmp_path, has_certificate=True) as (cluster, tabs),
         cluster.client() as root,
     ):
-        await expect(tabs[0].locator("#logout")).to_be_hidden()
+        page = tabs[0]
+        await expect(page.locator("#viewer")).to_have_text("team")
+        await expect(page.locator("#login")).to_be_hidden()
+        await expect(page.locator("#logout")).to_be_hidden()
+        assert await page.context.cookies() == []
+        await click(page, "Edit")
+        await page.get_by_label("Value").fill("edited")
+        await click(page, "Save")
+        await expect(page.locator("#history td[data-label=author]")).to_have_text(["team", "root"])
+        await page.evaluate("location.hash = '#/key?key=ready'")
+        await expect(page.locator("#status")).to_contain_text("none of your roles")
         await root.revoke_certificate(serial_of(tmp_path / "certificates/user-team.pem"))
         await expect_login_form(tabs)
+
+
+async def test_expired_token_ends_access_even_with_copied_cookies(tmp_path: Path) -> None:
+    expect.set_options(timeout=1000 * WAIT_TIMEOUT_SECONDS)
+    options = (*EDITING, "--token-lifetime-ms", "8000")
+    async with chromium() as browser, guarded_cluster(tmp_path, 1, options=options) as cluster:
+        async with cluster.client() as root:
+            await root.put("team/a", SECRET)
+        pages = [await browser.new_page(ignore_https_errors=True) for _ in range(2)]
+        original, copy = pages
+        for page in pages:
+            await page.goto(f"https://{cluster.nodes[0].address}/#/key?key=team/a")
+        await log_in(original, "team")
+        await click(original, "Edit")
+        await original.get_by_label("Value").fill("a draft")
+        # The browser never deletes the copies, so only the node can end their access.
+        cookies = [{**cookie, "expires": -1} for cookie in await original.context.cookies()]
+        await copy.context.add_cookies(cookies)
+        await expect(copy.locator("#value")).to_have_text(SECRET)
+
+        await expect_login_form(pages)
+        assert len(await copy.context.cookies()) == 2
+        await log_in(original, "team")
+        await expect(original.get_by_label("Value")).to_have_value("a draft")
