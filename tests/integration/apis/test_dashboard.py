@@ -1,5 +1,6 @@
 """The dashboard's view of the cluster, against real nodes that are sometimes killed."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -45,7 +46,7 @@ async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
         await page.get_by_role("link", name="Cluster").click()
 
         await expect(page.locator("#tolerance")).to_contain_text("tolerates 1 more node failure.")
-        await expect(page.locator("#tolerance")).to_contain_text("Undo reaches back to 20")
+        await expect(page.locator("#tolerance")).to_contain_text(re.compile(r"back to \d+ \w+ 20"))
         await kv.put(RecipeKey(b"\x00lock\x00{stuck}\x00%016x" % 2), "a holder that never releases")
         third.kill()
         await expect(page.locator("#tolerance")).to_contain_text("failure can stop writes")

@@ -26,6 +26,9 @@ LONG = "services/" + "w" * 300
 OFF_SCREEN = """[...document.body.querySelectorAll("*")]
   .filter(one => one.getBoundingClientRect().right > innerWidth && !one.closest(".uplot"))
   .map(one => one.outerHTML.slice(0, 100))"""
+# The number of lines that the elements of a selector occupy.
+LINES = """selector => new Set([...document.querySelectorAll(selector)]
+  .flatMap(one => [...one.getClientRects()].map(box => box.top))).size"""
 
 
 async def contrast(page: Page, selector: str) -> float:
@@ -73,6 +76,8 @@ async def test_dashboard_is_readable_on_a_phone_in_light_and_dark_mode(tmp_path:
             await page.get_by_role("link", name="Cluster").click()
             await expect(page.locator("#ring path")).to_have_count(16)
             assert not await overflows(page)
+            assert await page.evaluate(LINES, "nav a") == 1
+            assert await page.evaluate(LINES, "#tolerance time") == 1
             for selector in TEXTS:
                 assert await contrast(page, selector) >= 4.5, f"{selector}, {scheme}"
 
@@ -97,7 +102,7 @@ async def test_no_page_scrolls_sideways(tmp_path: Path) -> None:
         with pytest.raises(KeyError):
             async with queue.take():
                 raise KeyError(LONG)
-        await queue.put(LONG, delay=3600)
+        job = await queue.put(LONG, delay=3600)
         async with kv.lock(name, owner=LONG), kv.election(name).campaign(LONG):
             for view, content in (
                 ("cluster", "#ring"),
@@ -107,6 +112,7 @@ async def test_no_page_scrolls_sideways(tmp_path: Path) -> None:
                 ("leases", ".leases"),
                 (f"queues?name={name}", ".jobs"),
                 (f"leases?lease={lease}", ".facts"),
+                (f"queues?name={name}&token={job}", "#value"),
                 ("keys?prefix=services/", ".keys"),
                 (f"key?key={LONG}&revision={revision}", ".difference"),
             ):

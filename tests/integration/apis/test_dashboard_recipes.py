@@ -5,10 +5,13 @@ import contextlib
 import os
 import re
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from playwright.async_api import expect
 
+from kvorum import AsyncClient
+from kvorum._operations import RecipeKey
 from tests.integration.support.dashboard import (
     MARKUP,
     PHONE,
@@ -17,6 +20,7 @@ from tests.integration.support.dashboard import (
     overflows,
     search,
 )
+from tests.kit.cluster import eventually
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -126,3 +130,80 @@ async def test_locks_have_ages_and_are_found_by_a_part_of_the_name(tmp_path: Pat
         await search(page, match="ight")
         await expect(names).to_have_text(["nightly"])
         await expect(page.locator("td[data-label=age]")).to_have_text(re.compile(r"^\d+ s$"))
+
+
+async def test_all_clients_of_a_lock_and_all_keys_of_a_lease_can_be_reached(tmp_path: Path) -> None:
+    async with dashboard(tmp_path) as (page, kv), contextlib.AsyncExitStack() as held:
+        states = page.locator("td[data-label=state]")
+        shared = kv.read_write_lock(MARKUP)
+        pool = kv.semaphore("pool", permits=52)
+        for lock in [shared.read() for _ in range(51)] + [pool.permit() for _ in range(52)]:
+            await held.enter_async_context(lock)
+        await page.goto("#/locks")
+        # A client that waits for its own lock would warn of a deadlock.
+        other = await held.enter_async_context(AsyncClient(urlsplit(page.url).netloc))
+        blocked = other.read_write_lock(MARKUP, owner="<b>" * 100)
+        for count, lock in enumerate((blocked.write(), blocked.read()), 52):
+
+            async def has_queued(count: int = count) -> bool:
+                return await kv.count(prefix=RecipeKey(b"\x00read_write_lock\x00")) == count
+
+            waiter = asyncio.create_task(lock.acquire())
+            held.push_async_callback(asyncio.wait, [waiter])
+            held.callback(waiter.cancel)
+            await eventually(has_queued, "the client is in the lock's queue")
+
+        await page.reload()
+        await expect(states.filter(has_text="waiting (write)")).to_have_count(1)
+        await page.locator(".recipe", has_text=MARKUP).get_by_text("and 42 more").click()
+        await expect(states).to_have_count(50)
+        await follow(page, "Next page")
+        await expect(states).to_have_text(
+            [
+                f"{state} · lease"
+                for state in ("holding (read)", "waiting (write)", "waiting (read)")
+            ]
+        )
+        await page.get_by_role("link", name="Show the whole value").last.click()
+        await expect(page.locator("#value")).to_have_text("<b>" * 100)
+
+        await follow(page, "All locks")
+        await page.locator(".recipe", has_text="pool").get_by_text("and 42 more").click()
+        await follow(page, "Next page")
+        await expect(states).to_have_text([f"holding if permits ≥ {n} · lease" for n in (51, 52)])
+        await page.goto("#/locks?name=pool&kind=queue")
+        await expect(page.locator("#status")).to_contain_text("kind is 'queue'")
+
+        lease = await kv.grant_lease(600)
+        await asyncio.gather(*(kv.put(f"k{number:03}", "", lease=lease) for number in range(102)))
+        await page.goto(f"#/leases?lease={lease}")
+        await follow(page, "Next page")
+        await expect(page.locator("#results td")).to_have_text(["k100", "k101"])
+
+
+async def test_long_job_stays_readable_while_the_queue_changes(tmp_path: Path) -> None:
+    async with dashboard(tmp_path) as (page, kv):
+        queue, value = kv.queue("mail", deliveries_max=1), "<b>text</b> " * 100 + "end"
+        await queue.put_many(["earlier", "short error", value])
+        async with queue.take():
+            for message in ("short", "line\n" * 300):
+                with pytest.raises(ValueError, match=message[:4]):
+                    async with queue.take():
+                        raise ValueError(message)
+            await page.goto("#/queues")
+            await expect(page.locator(".jobs tbody tr")).to_have_count(3)
+            await expect(page.locator("tr", has_text="truncated")).to_contain_text("line")
+            error = page.locator(".error", has_text="line")
+            await error.select_text()
+            await error.focus()
+            await error.evaluate("box => { box.scrollTop = 100; }")
+        # The first job is finished, so the rows of the others move up.
+        await expect(page.locator(".jobs tbody tr")).to_have_count(2)
+        await expect(error).to_be_focused()
+        assert await error.evaluate("box => box.scrollTop") == 100
+        assert "line\nline" in await page.evaluate("getSelection().toString()")
+
+        await follow(page, "Show the whole value")
+        await expect(page.locator("#value")).to_have_text(value)
+        await page.goto("#/queues?name=mail&token=1")
+        await expect(page.locator("#results")).to_have_text("This job is no longer in the queue.")

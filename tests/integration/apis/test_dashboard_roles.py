@@ -129,3 +129,8 @@ async def test_restricted_user_sees_own_prefixes_and_no_forbidden_action(tmp_pat
 
         await root.grant("nothing", prefix="billing/", read=True, write=True)
         await expect(buttons).to_have_text(["Undo this change"])
+
+        for number in range(25):
+            await root.grant("nothing", key=f"single/{number}", read=True)
+        await page.goto("#/keys")
+        await expect(page.locator(".limits a")).to_have_count(27)

@@ -14,6 +14,7 @@ from tests.integration.support.dashboard import (
     click,
     confirm,
     dashboard,
+    follow,
 )
 from tests.kit.cluster import eventually
 
@@ -167,6 +168,8 @@ async def test_prefix_delete_is_one_row_and_is_undone_after_confirmation(tmp_pat
         await page.get_by_role("link", name="deleted 30 keys").click()
         await expect(page.locator("#change .folders td")).to_have_text(["{app}/", "30 keys"])
         await expect(page.locator("#change del").first).to_have_text("old")
+        await follow(page, "Next page")
+        await expect(page.locator("#change .sample tbody tr")).to_have_count(10)
         other_tab = await page.context.new_page()
         await other_tab.goto(page.url)
         await click(other_tab, "Undo this change")

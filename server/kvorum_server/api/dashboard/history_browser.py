@@ -125,13 +125,17 @@ def _parse_span(text: str, timeline: Timeline) -> Span:
     raise InvalidRequest(f"the span {text!r} is invalid; give PARTITION.FIRST.LAST")
 
 
-async def describe_change(client: AsyncClient, change: ChangedKeys, delimiter: bytes) -> Json:
-    """Return the time, the author, the folders, and the old and new values of the first keys.
+async def describe_change(
+    client: AsyncClient, change: ChangedKeys, delimiter: bytes, skipped: int
+) -> Json:
+    """Return the time, the author, the folders, and the old and new values of a page of keys, which
+    follows the first `skipped` keys.
 
     For a series of separate writes, also return every key, because some may be unrelated.
     """
     sample = []
-    for written in change.keys[:SAMPLE_KEYS]:
+    end = skipped + SAMPLE_KEYS
+    for written in change.keys[skipped:end]:
         items = [
             await change.item(written, revision) for revision in (written.before, written.after)
         ]
@@ -144,6 +148,7 @@ async def describe_change(client: AsyncClient, change: ChangedKeys, delimiter: b
         "conflicts": progress.conflicts,
         "first": _change(as_event(change.first)),
         "sample": sample,
+        "next": end if end < len(change.keys) else None,
         "count": len(change.keys),
         "deleted": sum(not written.after for written in change.keys),
         "folders": [{"prefix_base64": encode(name), "count": keys} for name, keys in folders],

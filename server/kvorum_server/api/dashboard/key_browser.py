@@ -10,6 +10,7 @@ the requested state, and a conflict never claims that nothing was written.
 """
 
 import asyncio
+import heapq
 import re
 from base64 import b64encode
 from collections.abc import Callable
@@ -222,7 +223,8 @@ async def read_key(client: AsyncClient, key: bytes, revision: int, *, with_expir
         "lease": str(item.lease or ""),
         "ttl": await _ttl_of(client, item) if item.lease and not is_stale else None,
     }
-    if with_expiry and item.lease:
+    # Only a leader can report an expiry.
+    if with_expiry and item.lease and not is_stale:
         fields["expiry"] = (await expiry_of(client, item, READ_SECONDS))._asdict()
     return {"item": fields, "stale": is_stale}
 
@@ -303,11 +305,14 @@ async def list_leases(client: AsyncClient, after: int | None) -> Json:
     return {"leases": [_lease(info) for info in later[:ROWS_MAX]], "more": len(later) > ROWS_MAX}
 
 
-async def read_lease(client: AsyncClient, lease: int) -> Json:
+async def read_lease(client: AsyncClient, lease: int, after: bytes) -> Json:
+    """Return `lease` with a page of its keys that sort after `after`."""
     info = await client.lease_info(lease, timeout=READ_SECONDS)
     if info is None:
         return {"lease": None}
-    return {"lease": {**_lease(info), "keys_base64": list(map(encode, info.keys[:ROWS_MAX]))}}
+    keys = heapq.nsmallest(ROWS_MAX + 1, (key for key in info.keys if key > after))
+    page = {"keys_base64": list(map(encode, keys[:ROWS_MAX])), "more": len(keys) > ROWS_MAX}
+    return {"lease": {**_lease(info), **page}}
 
 
 def _lease(info: LeaseInfo) -> Json:

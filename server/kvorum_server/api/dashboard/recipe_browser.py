@@ -7,10 +7,12 @@ name, and a listing omits the others. Any replica may respond, however stale (``
 import asyncio
 from contextlib import suppress
 from dataclasses import asdict
-from itertools import islice
+from operator import itemgetter
 from typing import get_args
 
 from kvorum import AsyncClient, DeadlineExceeded, Item, JobInfo, QueueInfo, Unavailable
+from kvorum_proto.wire.job_failure import RECORD_BYTES_MAX, encode_failure
+from kvorum_proto.wire.queue_keys import digits_of
 from kvorum_server.api.backend.sdk import (
     Inspection,
     JobState,
@@ -18,6 +20,7 @@ from kvorum_server.api.backend.sdk import (
     LockAges,
     RecipeKey,
     contenders_of,
+    prefix_end,
     recipe_prefix,
 )
 from kvorum_server.api.dashboard.key_browser import READ_SECONDS, SEARCH_SECONDS, encode, preview
@@ -37,8 +40,10 @@ SEARCH_STEP_NAMES = 200
 AGE_SECONDS = 1.0
 """The timeout of one query for the age of a holder or waiter."""
 ENTRIES_MAX = 10
-"""The maximum number of clients or jobs that are listed for one recipe."""
-PAGE_JOBS = 50
+"""The maximum number of clients or jobs that a listing of recipes shows for each. The readers and
+the writers of a lock count separately, so that neither hides the other.
+"""
+PAGE_ENTRIES = 50
 JOB_STATES: tuple[JobState, ...] = get_args(JobState)
 
 
@@ -116,18 +121,49 @@ async def _describe(client: AsyncClient, ages: LockAges, kind: str, prefix: Reci
     if kind == "queue":
         state = await _queue(client, name, Keys(prefix))
     else:
-        entries = await _contenders(client, ages, kind, prefix)
-        state = {"count": await _count(client, prefix), "entries": entries}
+        entries = await _contenders(client, ages, kind, prefix, ENTRIES_MAX)
+        state = {"count": await _count(client, prefix, prefix_end(prefix)), "entries": entries}
     return {"kind": kind, "name_base64": encode(name), **state}
 
 
+async def list_contenders(client: AsyncClient, kind: str, name: bytes, after: int) -> Json:
+    """Return a page of the holders and waiters of `name` whose tokens are above `after`."""
+    prefix = recipe_prefix(kind, name)
+    ages = LockAges(client._recipes, AGE_SECONDS)
+    limit = PAGE_ENTRIES + 1  # one reveals a next page
+    entries = await _contenders(client, ages, kind, prefix, limit, after)
+    ahead = 0  # the number of clients on the earlier pages
+    for queue in _wait_queues(kind, prefix):
+        ahead += await _count(client, queue, queue + digits_of(after + 1))
+    return {
+        "kind": kind,
+        "name_base64": encode(name),
+        "count": await _count(client, prefix, prefix_end(prefix)),
+        "ahead": ahead,
+        "entries": entries[:PAGE_ENTRIES],
+        "next": _next_page(entries),
+    }
+
+
+def _next_page(entries: list[Json]) -> int | None:
+    return entries[PAGE_ENTRIES - 1]["token"] if len(entries) > PAGE_ENTRIES else None
+
+
+def _wait_queues(kind: str, prefix: RecipeKey) -> list[bytes]:
+    return [prefix + b"read/", prefix + b"write/"] if kind == "read_write_lock" else [prefix]
+
+
 async def _contenders(
-    client: AsyncClient, ages: LockAges, kind: str, prefix: RecipeKey
+    client: AsyncClient, ages: LockAges, kind: str, prefix: RecipeKey, limit: int, after: int = 0
 ) -> list[Json]:
-    """Return the oldest ``ENTRIES_MAX`` holders and waiters."""
-    queues = [prefix + b"read/", prefix + b"write/"] if kind == "read_write_lock" else [prefix]
-    items = [item for queue in queues for item in await _first_items(client, queue)]
-    contenders = dict(islice(contenders_of(items).items(), ENTRIES_MAX))
+    """Return the first `limit` clients of each wait queue whose tokens are above `after`."""
+    items: list[Item] = []
+    for queue in _wait_queues(kind, prefix):
+        if after:  # the head of each queue decides which of the later clients hold the lock
+            items += await _queued_items(client, queue, 1, after=0)
+        items += await _queued_items(client, queue, limit, after)
+    found = contenders_of({item.key: item for item in items}.values())
+    contenders = {key: contender for key, contender in found.items() if contender.token > after}
     # Only a leader knows the ages. The rest of the listing must not depend on a quorum.
     with suppress(Unavailable, DeadlineExceeded):
         for key, contender in contenders.items():
@@ -151,13 +187,26 @@ async def list_jobs(client: AsyncClient, name: bytes, state: JobState | None, af
     keys = Keys(recipe_prefix("queue", name))
     inspection = Inspection(client._recipes, keys, READ_SECONDS, max_staleness=0)
     summary = await inspection.summary(name)
-    entries = await _entries(inspection, state, PAGE_JOBS + 1, after)  # one reveals a next page
+    entries = await _entries(inspection, state, PAGE_ENTRIES + 1, after)  # one reveals a next page
     return {
         "kind": "queue",
         "name_base64": encode(name),
-        **_queue_state(summary, entries[:PAGE_JOBS]),
-        "next": entries[PAGE_JOBS - 1]["token"] if len(entries) > PAGE_JOBS else None,
+        **_queue_state(summary, entries[:PAGE_ENTRIES]),
+        "next": _next_page(entries),
     }
+
+
+async def read_value(client: AsyncClient, kind: str, name: bytes, token: int) -> Json:
+    """Return the whole value of a job, owner of a lock or value of a candidate, or None."""
+    prefix = recipe_prefix(kind, name)
+    if kind == "queue":
+        inspection = Inspection(client._recipes, Keys(prefix), READ_SECONDS, max_staleness=0)
+        values = [job.value for job in await inspection.describe([digits_of(token)])]
+    else:
+        keys = [RecipeKey(queue + digits_of(token)) for queue in _wait_queues(kind, prefix)]
+        items = await client.get_many(keys, max_staleness=0, timeout=READ_SECONDS)
+        values = [item.value for item in items.values() if item is not None]
+    return {"value_base64": encode(values[0]) if values else None}
 
 
 async def _queue(client: AsyncClient, name: bytes, keys: Keys) -> Json:
@@ -168,7 +217,8 @@ async def _queue(client: AsyncClient, name: bytes, keys: Keys) -> Json:
     entries: list[Json] = []
     for state, count in counts.items():
         entries += await _entries(inspection, state, min(count, ENTRIES_MAX // len(counts)))
-    return _queue_state(summary, entries)
+    # In the order of their ids, the rows of the page do not move when a job changes its state.
+    return _queue_state(summary, sorted(entries, key=itemgetter("token")))
 
 
 def _queue_state(summary: QueueInfo, entries: list[Json]) -> Json:
@@ -194,6 +244,7 @@ def _entry(job: JobInfo) -> Json:
         "lease": str(job.lease or ""),
         "deliveries": job.deliveries,
         "error": job.error,
+        "is_error_cut": _is_error_cut(job),
         "due": job.due,
         "worker": job.worker,
         "failed_at": job.failed_at,
@@ -205,10 +256,24 @@ def _entry(job: JobInfo) -> Json:
     }
 
 
-async def _first_items(client: AsyncClient, prefix: bytes) -> list[Item]:
-    items = client.scan(prefix=prefix, limit=ENTRIES_MAX, max_staleness=0, timeout=READ_SECONDS)
+def _is_error_cut(job: JobInfo) -> bool:
+    """Return whether the failure record is full, which means that the error was truncated."""
+    record = encode_failure((job.error or "").encode(), (job.worker or "").encode(), 0)
+    return len(record) == RECORD_BYTES_MAX
+
+
+async def _queued_items(client: AsyncClient, queue: bytes, limit: int, after: int) -> list[Item]:
+    items = client.scan(
+        start=RecipeKey(queue + digits_of(after + 1)),
+        end=RecipeKey(prefix_end(queue)),
+        limit=limit,
+        max_staleness=0,
+        timeout=READ_SECONDS,
+    )
     return [item async for item in items]
 
 
-async def _count(client: AsyncClient, prefix: bytes) -> int:
-    return await client.count(prefix=prefix, max_staleness=0, timeout=READ_SECONDS)
+async def _count(client: AsyncClient, start: bytes, end: bytes) -> int:
+    return await client.count(
+        start=RecipeKey(start), end=RecipeKey(end), max_staleness=0, timeout=READ_SECONDS
+    )

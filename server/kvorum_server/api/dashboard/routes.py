@@ -31,7 +31,14 @@ from kvorum_server.api.dashboard.history_browser import (
     undo_change,
 )
 from kvorum_server.api.dashboard.overview import Json, cluster_overview
-from kvorum_server.api.dashboard.recipe_browser import JOB_STATES, KINDS, list_jobs, list_recipes
+from kvorum_server.api.dashboard.recipe_browser import (
+    JOB_STATES,
+    KINDS,
+    list_contenders,
+    list_jobs,
+    list_recipes,
+    read_value,
+)
 from kvorum_server.api.dashboard.viewer import describe_viewer
 from kvorum_server.api.http.answers import SECURITY_HEADERS, raise_http_error
 from kvorum_server.api.http.bodies import BodyReader, BodyTooLarge, InvalidBody
@@ -248,7 +255,8 @@ class Dashboard:
             delimiter = _bytes(request, "delimiter_base64") or b"/"
             permissions = self._permissions(request)
             may_write = all(permissions.may_write(written.key) for written in change.keys)
-            return {**await describe_change(client, change, delimiter), "may_write": may_write}
+            described = await describe_change(client, change, delimiter, _after(request))
+            return {**described, "may_write": may_write}
         self._backends.backend(caller_of(request)).check_credentials(request.path)
         return await undo_change(client, change)
 
@@ -323,8 +331,16 @@ async def _recipes(request: web.Request, client: AsyncClient) -> Json:
     if view not in KINDS:
         raise_http_error(400, f"the parameter view is {view!r}; use one of {', '.join(KINDS)}")
     name = _bytes(request, "name_base64")
-    if view == "queues" and name:
-        return await _jobs(request, client, name)
+    if name and (kind := request.query.get("kind")):
+        if kind not in KINDS[view]:
+            raise_http_error(
+                400, f"the parameter kind is {kind!r}; use one of {', '.join(KINDS[view])}"
+            )
+        if "token" in request.query:
+            return await read_value(client, kind, name, _integer(request, "token", 1))
+        if kind == "queue":
+            return await _jobs(request, client, name)
+        return await list_contenders(client, kind, name, _after(request))
     after, match = _bytes(request, "after_base64"), _bytes(request, "match_base64")
     return await list_recipes(client, view, name, after, match)
 
@@ -336,7 +352,11 @@ async def _jobs(request: web.Request, client: AsyncClient, name: bytes) -> Json:
         raise_http_error(
             400, f"the parameter state is {text!r}; use one of {', '.join(JOB_STATES)}"
         )
-    return await list_jobs(client, name, state, _integer(request, "after", 0, default="0"))
+    return await list_jobs(client, name, state, _after(request))
+
+
+def _after(request: web.Request) -> int:
+    return _integer(request, "after", 0, default="0")
 
 
 async def _leases(request: web.Request, client: AsyncClient) -> Json:
@@ -345,7 +365,8 @@ async def _leases(request: web.Request, client: AsyncClient) -> Json:
 
 
 async def _lease(request: web.Request, client: AsyncClient) -> Json:
-    return await key_browser.read_lease(client, _integer(request, "lease"))
+    after = _bytes(request, "after_base64")
+    return await key_browser.read_lease(client, _integer(request, "lease"), after)
 
 
 def _bytes(request: web.Request, name: str) -> bytes:

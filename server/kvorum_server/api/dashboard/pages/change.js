@@ -7,7 +7,7 @@ import { button, byId, definitions, element, note, table, update } from "./dom.j
 import { counted } from "./format.js";
 import { author, timeOf } from "./history.js";
 import { breadcrumbs } from "./keys.js";
-import { link } from "./links.js";
+import { link, pager } from "./links.js";
 import { nameElement, plainName, preview } from "./text.js";
 import { readOnlyNote, viewer } from "./viewer.js";
 
@@ -21,7 +21,7 @@ function row({ key_base64: encoded, values }, delimiter) {
   ];
 }
 
-/** Return a table that accounts for all keys, because the sample shows only the first ones. */
+/** Return a table that accounts for all keys, because the sample shows only one page of them. */
 function folderTable({ folders, count }) {
   const rows = folders.map((folder) => [
     folder.prefix_base64 ? nameElement(atob(folder.prefix_base64)) : note("top level"), counted(folder.count, "key"),
@@ -47,8 +47,9 @@ const skipped = ({ undone, conflicts, leased }, verb) => [
   leased ? `${verb} ${counted(leased, "key")} with a TTL or a lease. ` : "",
 ].join("");
 
-export function openChange({ prefix = "", delimiter, spans, signature }) {
-  const query = { prefix_base64: toBase64Url(unescape(prefix)), delimiter_base64: toBase64Url(unescape(delimiter ?? "")), spans, signature };
+export function openChange(parameters) {
+  const { prefix = "", delimiter, spans, signature, after = "0" } = parameters;
+  const query = { prefix_base64: toBase64Url(unescape(prefix)), delimiter_base64: toBase64Url(unescape(delimiter ?? "")), spans, signature, after };
   const send = (method) => request("api/change", query, { method, signal: AbortSignal.timeout(TIMEOUT_MS) });
   const section = element("section", { id: "change" }, "Loading …");
   const actions = element("div", { class: "buttons" });
@@ -84,8 +85,7 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
       element("h2", {}, `${count === deleted ? "Deleted" : "Changed"} ${counted(count, "key")}`),
       element("dl", { class: "facts" }, ...definitions({ time: timeOf(first), author: author(first) })),
       actions, outcome, folderTable(change), table(["key", "before", "after"], sample.map((one) => row(one, delimiter)), "sample stacked"),
-      ...(count > sample.length ? [element("p", {}, note(`And ${counted(count - sample.length, "more key")}.`))] : []),
-      ...seriesKeys(change));
+      pager("change", parameters, change.next), ...seriesKeys(change));
   }
 
   byId("view").append(breadcrumbs(unescape(prefix), delimiter), section);

@@ -1,21 +1,24 @@
 // Polls the cluster overview, and shows its problems, nodes, partitions and transactions.
 
 import { request } from "./api.js";
-import { byId, element, table, update } from "./dom.js";
-import { duration, integer } from "./format.js";
+import { byId, element, table, timeElement, update } from "./dom.js";
+import { dateTime, duration, integer } from "./format.js";
 import { showNodes } from "./nodes.js";
 import { showPartitions } from "./partitions.js";
 import { poll } from "./poller.js";
 
 const TIMEOUT_MS = 5000;
+const ISO_TIME = /(\d{4}-\d\d-\d\dT[\d:.]+\+00:00)/;
 
 let latest = { nodes: [] };
 let updatedAt = Date.now();
 
+const withWholeTimes = (text) => text.split(ISO_TIME).map((part, index) => (index % 2 ? timeElement(part) : part));
+
 /** Show `problems`. Each `remedy` is a string or an array of elements and strings. */
 function showProblems(problems) {
   const lines = problems.map(({ severity, text, remedy }) =>
-    element("li", { class: severity }, element("b", {}, severity), text,
+    element("li", { class: severity }, element("b", {}, severity), ...withWholeTimes(text),
       ...(remedy.length ? [element("p", {}, ...[remedy].flat())] : [])));
   update(byId("problems"), ...(lines.length ? lines : [element("li", {}, "No problems found.")]));
 }
@@ -32,17 +35,17 @@ function transactionTable({ transactions, transactions_refusal: denial }) {
 const archiveLag = ({ location: where, lag_seconds: lag }) =>
   `Continuous backup${where ? ` to ${where}` : ""}: ${duration(lag)} behind.`;
 
-const undoReach = ({ undo_since: since }) => (since ? ` Undo reaches back to ${since}.` : "");
+const undoReach = ({ undo_since: since }) => (since ? [" Undo reaches back to ", timeElement(dateTime(since)), "."] : []);
 
 function show(cluster) {
-  byId("about").textContent = cluster.cluster
+  update(byId("about"), cluster.cluster
     ? `cluster ${cluster.cluster.slice(0, 8)} · ${cluster.protocol} · feature level ${cluster.level}`
-    : "not in a cluster yet";
+    : "not in a cluster yet");
   byId("age").textContent = "";
   byId("cluster").className = "";
   showProblems(cluster.problems);
-  byId("tolerance").textContent = `Fault tolerance: ${cluster.fault_tolerance.text}.${undoReach(cluster)}`;
-  byId("archive").textContent = (cluster.archives ?? []).map(archiveLag).join(" ");
+  update(byId("tolerance"), `Fault tolerance: ${cluster.fault_tolerance.text}.`, ...undoReach(cluster));
+  update(byId("archive"), (cluster.archives ?? []).map(archiveLag).join(" "));
   showNodes(cluster.nodes);
   showPartitions(cluster.partitions, cluster.nodes.map((node) => node.name));
   update(byId("transactions"), transactionTable(cluster));

@@ -14,20 +14,58 @@ export function element(name, attributes = {}, ...children) {
   return made;
 }
 
-/** Replace the children of `parent` only if they differ, which preserves focus and selection. */
-export function update(parent, ...children) {
-  const now = element("div", {}, ...children);
-  if (parent.innerHTML !== now.innerHTML) parent.replaceChildren(...now.childNodes);
+/** Return a string that is equal for two versions of the same node. `data-key` distinguishes the items of a list. */
+const identityOf = (node) => [node.nodeName, ...["class", "data-label", "data-key"].map((name) => node.getAttribute?.(name))].join("\n");
+
+/** Change the node `shown` so that it equals `wanted`, which has the same identity. */
+function patch(shown, wanted) {
+  if (shown.isEqualNode(wanted)) return;
+  if (shown.nodeType === Node.TEXT_NODE) {
+    shown.data = wanted.data;
+    return;
+  }
+  for (const name of shown.getAttributeNames()) {
+    if (!wanted.hasAttribute(name)) shown.removeAttribute(name);
+  }
+  for (const { name, value } of wanted.attributes) {
+    if (name === "style") shown.style.cssText = value; // the content security policy forbids setting this attribute
+    else shown.setAttribute(name, value);
+  }
+  patchChildren(shown, wanted);
 }
 
-/** Create a table from arrays of cell contents. A column whose name starts with ">" is numeric. */
+function patchChildren(parent, wanted) {
+  const unused = Map.groupBy(parent.childNodes, identityOf);
+  const children = [...wanted.childNodes].map((child) => {
+    const shown = unused.get(identityOf(child))?.shift();
+    if (shown) patch(shown, child);
+    return shown ?? child;
+  });
+  // A node that is moved loses its state, so the unused nodes are removed before the others are ordered.
+  for (const node of [...unused.values()].flat()) node.remove();
+  let next = parent.firstChild;
+  for (const child of children) {
+    if (child === next) next = next.nextSibling;
+    else parent.insertBefore(child, next);
+  }
+}
+
+/**
+ * Make the children of `parent` equal to `children` by changing only the nodes that differ, which
+ * preserves focus, selection and scroll positions. `children` must not have event listeners.
+ */
+export const update = (parent, ...children) => patchChildren(parent, element("div", {}, ...children));
+
+/** Create a table from arrays of cell contents. The first cell identifies its row. A column whose name starts with ">" is numeric. */
 export function table(columns, rows, className = "") {
   const labels = columns.map((name) => name.replace(">", ""));
   // On a narrow screen, a table of the class "stacked" shows each cell on its own line, with its label.
   const style = (index) => ({ "data-label": labels[index], ...(columns[index].startsWith(">") ? { class: "number" } : {}) });
   const heads = labels.map((label, index) => element("th", { scope: "col", ...style(index) }, label));
-  const lines = rows.map((cells) =>
-    element("tr", {}, ...cells.map((cell, index) => element("td", style(index), ...[cell].flat()))));
+  const lines = rows.map((contents) => {
+    const cells = contents.map((content, index) => element("td", style(index), ...[content].flat()));
+    return element("tr", { "data-key": cells[0].textContent }, ...cells);
+  });
   return element("table", { class: className },
     element("thead", {}, element("tr", {}, ...heads)), element("tbody", {}, ...lines));
 }
@@ -37,6 +75,9 @@ export const definitions = (facts) => Object.entries(facts).flatMap(([name, valu
   [element("dt", {}, name), element("dd", {}, ...[value].flat())]);
 
 export const note = (...children) => element("span", { class: "pale" }, ...children);
+
+/** Return a date or time as an element that is never split across lines. */
+export const timeElement = (text) => element("time", {}, text);
 
 export function button(label, onClick) {
   const made = element("button", { type: "button" }, label);

@@ -1,6 +1,9 @@
-// Formats numbers with their units.
+// Formats times, and numbers with their units.
 
 export const integer = new Intl.NumberFormat("en", { maximumFractionDigits: 0 }).format;
+
+/** Format a time in ISO 8601 for the viewer's time zone. */
+export const dateTime = (time) => new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });
 
 export function size(bytes) {
   const units = ["B", "kB", "MB", "GB", "TB"];

@@ -3,13 +3,11 @@
 import { request } from "./api.js";
 import { escape, fromText } from "./bytes.js";
 import { button, element, note, onRefresh, table, update } from "./dom.js";
-import { counted, integer } from "./format.js";
+import { counted, dateTime, integer } from "./format.js";
 import { link } from "./links.js";
 import { nameElement, preview } from "./text.js";
 
-const TIME = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "long" });
-
-export const timeOf = ({ time }) => (time === null ? note("unknown") : TIME.format(new Date(time)));
+export const timeOf = ({ time }) => (time === null ? note("unknown") : dateTime(time));
 
 export function author({ time, user, expired }) {
   if (time === null) return note("unknown");

@@ -1,8 +1,8 @@
 // The list of leases, and the view of one lease with its keys.
 
 import { request } from "./api.js";
-import { escape } from "./bytes.js";
-import { definitions, element, note, table, textInput } from "./dom.js";
+import { escape, toBase64Url, unescape } from "./bytes.js";
+import { definitions, element, table, textInput } from "./dom.js";
 import { duration, integer } from "./format.js";
 import { link, pager, trail } from "./links.js";
 import { searchForm } from "./search.js";
@@ -20,15 +20,14 @@ function keyCell(encoded) {
   return [element("div", { class: "clamp" }, name)];
 }
 
-function details({ lease }) {
+function details({ lease }, parameters) {
   if (lease === null) return ["This lease does not exist. It has expired or was revoked."];
-  const omitted = lease.key_count - lease.keys_base64.length;
   return [
     element("dl", { class: "facts" }, ...definitions({
       TTL: duration(lease.ttl_seconds), remaining: duration(lease.remaining_seconds), keys: integer(lease.key_count),
     })),
     table(["key"], lease.keys_base64.map(keyCell)),
-    ...(omitted > 0 ? [element("p", {}, note(`and ${integer(omitted)} more`))] : []),
+    pager("leases", parameters, lease.more ? escape(atob(lease.keys_base64.at(-1))) : null),
   ];
 }
 
@@ -53,7 +52,9 @@ export function openLeases(parameters) {
     ],
     deniedHint: "Enter the id of a lease whose keys you may read.",
     interval: INTERVAL_MS,
-    load: () => (lease ? request("api/lease", { lease }) : request("api/leases", after ? { after } : {})),
-    render: (result) => (lease ? details(result) : listing(result, parameters)),
+    load: () => (lease
+      ? request("api/lease", { lease, after_base64: toBase64Url(unescape(after)) })
+      : request("api/leases", after ? { after } : {})),
+    render: (result) => (lease ? details(result, parameters) : listing(result, parameters)),
   });
 }

@@ -1,6 +1,7 @@
 // Stores the current view and its parameters in the URL fragment, as #/keys?prefix=app/.
 
 import { element, note } from "./dom.js";
+import { isCut, preview } from "./text.js";
 
 const EARLIER_PAGES_MAX = 100;
 
@@ -13,6 +14,12 @@ export const link = (view, parameters, ...children) =>
   element("a", { href: href(view, parameters) }, ...children);
 
 export const withLease = (text, lease) => (lease ? [text, note(" · "), link("leases", { lease }, "lease")] : [text]);
+
+/** Return the start of the value of a job or client, with a link to the rest. `recipe` has the parameters of its page in `view`. */
+export const valueCell = (view, recipe, entry) => [
+  element("div", { class: "clamp" }, ...preview(entry)),
+  ...(isCut(entry) ? [link(view, { ...recipe, token: entry.token }, "Show the whole value")] : []),
+];
 
 /** Return the view and the parameters in the URL, or the view `fallback` if it names none. */
 export function currentView(fallback) {

@@ -54,16 +54,19 @@ export function formatted(value) {
   return json === null ? plain : { format: "JSON, indented", text: json };
 }
 
+/** Return whether `preview` shows only a part of `value`. */
+export const isCut = (value) => value.bytes > atob(value.preview_base64).length;
+
 /** Return one line of elements for the start of a value, from the API's `preview_base64` and `bytes`. */
 export function preview(value) {
   if (!value.bytes) return [note("empty")];
   const start = atob(value.preview_base64);
-  const isCut = value.bytes > start.length;
-  const rest = isCut ? [note(` … ${size(value.bytes)}`)] : [];
-  const { format, text } = decoded(isCut ? start.replace(INCOMPLETE_CHARACTER, "") : start);
+  const isPart = isCut(value);
+  const rest = isPart ? [note(` … ${size(value.bytes)}`)] : [];
+  const { format, text } = decoded(isPart ? start.replace(INCOMPLETE_CHARACTER, "") : start);
   if (format === "escaped") return [element("code", {}, escape(start)), ...rest];
   // The last character may be only a part of a joined emoji, or lack its accent.
-  const end = isCut ? new Intl.Segmenter().segment(text).containing(text.length - 1).index : text.length;
+  const end = isPart ? new Intl.Segmenter().segment(text).containing(text.length - 1).index : text.length;
   const lines = text.slice(0, end).split("\n").flatMap((line) => [note("↵"), ...marked(line)]).slice(1);
   return [element("code", {}, ...lines), ...rest];
 }

@@ -20,7 +20,7 @@ const obstacleOf = (version) => version?.expiry?.obstacle;
 /** Return whether the `current` item has everything that can be restored of `version`. */
 function isRestored(version, current) {
   if (version?.value_base64 !== current?.value_base64) return false;
-  return version?.lease ? version.expiry.is_current || Boolean(obstacleOf(version)) : !current?.lease;
+  return version?.lease ? version.expiry?.is_current || Boolean(obstacleOf(version)) : !current?.lease;
 }
 
 /** Return the elements that show the change from the item `before` to `after`, which has a TTL of `seconds`. Null means absent. */

@@ -25,7 +25,7 @@ export function openView({ fixed, load, render, deniedHint = "", interval, isSea
       const isDenied = error.status === 403;
       // The viewer has lost a permission. Open the view again, because its other parts show data too.
       if (isDenied && hasShownData) return window.dispatchEvent(new Event("hashchange"));
-      status.textContent = `Cannot load this view: ${error.message}. ${isDenied ? deniedHint : ""}`;
+      update(status, `Cannot load this view: ${error.message}. ${isDenied ? deniedHint : ""}`);
       status.className = "failure";
       results.className = "stale";
     },

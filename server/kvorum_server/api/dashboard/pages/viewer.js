@@ -7,8 +7,6 @@ import { link } from "./links.js";
 import { poll } from "./poller.js";
 import { nameElement } from "./text.js";
 
-const RANGES_SHOWN_MAX = 20;
-
 /** `readable` and `editable` are sorted ranges of keys, as [start, end]. An end of null is unbounded. */
 export const viewer = { user: "", number: "", status: false, editing: false, readable: [], editable: [] };
 
@@ -48,9 +46,8 @@ function describeRange([start, end]) {
 export function limitsNote(verb, ranges, prefix) {
   if (covers(ranges, rangeOfPrefix("")) || covers(ranges, rangeOfPrefix(prefix))) return [];
   if (!ranges.length) return [element("p", { class: "limits" }, note(`Your roles may not ${verb} any key.`))];
-  const names = ranges.slice(0, RANGES_SHOWN_MAX).flatMap((range) => [", ", ...describeRange(range)]).slice(1);
-  const rest = ranges.length > RANGES_SHOWN_MAX ? ` and ${ranges.length - RANGES_SHOWN_MAX} more` : "";
-  return [element("p", { class: "limits" }, note(`Your roles may ${verb} only `, ...names, rest))];
+  const names = ranges.flatMap((range) => [", ", ...describeRange(range)]).slice(1);
+  return [element("p", { class: "limits" }, note(`Your roles may ${verb} only `, ...names))];
 }
 
 /** Return a paragraph that explains why `subject` cannot be edited, and how to change that. */
