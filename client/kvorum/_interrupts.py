@@ -25,11 +25,8 @@ class ResumableMap[T](Iterator[T]):
         self._unread: list[object] = []
 
     def __next__(self) -> T:
-        return self.next_from(self._items)
-
-    def next_from(self, items: Iterable[object]) -> T:
-        """Like `next`, but take a new item from `items`."""
         # There are no calls outside `try`, because a signal handler can raise after any call.
+        items: Iterable[object] = self._items
         if self._unread:
             items = self._unread[:1]
             del self._unread[:1]

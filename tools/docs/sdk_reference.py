@@ -55,6 +55,9 @@ COMMON_ARGUMENTS = {
 }
 """The descriptions that the pages omit, because docs/reference/sdk.md has them once."""
 
+DEFAULT_TYPES = {"ItemT": "Item", "EventT": "Event", "ValueT": "Bytes"}
+"""The pages show these type parameters as their defaults, which apply without a codec."""
+
 DO_NOT_CONSTRUCT = re.compile(r";\s+(users\s+)?do\s+not\s+construct\s+it(\s+directly)?(?=\.)")
 """A clause of many docstrings, which docs/reference/sdk.md also states once."""
 
@@ -84,7 +87,13 @@ def _definitions(module: str, body: list[ast.stmt]) -> Iterator[Definition]:
         match node:
             case ast.ClassDef() | ast.FunctionDef() | ast.AsyncFunctionDef():
                 yield Definition(module, node.name, node, ast.get_docstring(node) or "")
-            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
+            case ast.If(body=[ast.TypeAlias(), *_]):  # under TYPE_CHECKING
+                yield from _definitions(module, node.body)
+            case (
+                ast.Assign(targets=[ast.Name(id=name)])
+                | ast.AnnAssign(target=ast.Name(id=name))
+                | ast.TypeAlias(name=ast.Name(id=name))
+            ):
                 match following:
                     case ast.Expr(value=ast.Constant(value=str(text))):
                         yield Definition(module, name, node, inspect.cleandoc(text))
@@ -134,14 +143,18 @@ def _listed_members(owner: Definition) -> list[Definition]:
     return [member for member in _members(owner).values() if member not in inherited]
 
 
+def _with_default_types(code: str) -> str:
+    return re.sub(r"\w+", lambda name: DEFAULT_TYPES.get(name[0], name[0]), code)
+
+
 def _signature(node: ast.stmt) -> str:
     if not isinstance(node, FUNCTIONS):
         return ast.unparse(node)
-    result = ast.unparse(node.returns) if node.returns else "None"
+    result = _with_default_types(ast.unparse(node.returns)) if node.returns else "None"
     if any(ast.unparse(one).endswith("property") for one in node.decorator_list):
         return f"{node.name}: {result}"
     head = f"{'async ' * isinstance(node, ast.AsyncFunctionDef)}def {node.name}"
-    arguments = re.sub(r"^(self|cls)(, /)?(, |$)", "", ast.unparse(node.args))
+    arguments = re.sub(r"^(self|cls)(, /)?(, |$)", "", _with_default_types(ast.unparse(node.args)))
     arguments = arguments.replace("=", " = ")
     if len(line := f"{head}({arguments}) -> {result}") <= WIDTH:
         return line

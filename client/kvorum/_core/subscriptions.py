@@ -8,6 +8,7 @@ so that compaction does not overtake the feed.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from kvorum._core.call import Promise
 from kvorum._core.dispatch import ProtocolViolation
@@ -41,12 +42,12 @@ class Reader:
     )
 
     def __init__(self) -> None:
-        self.event_of: Callable[[WatchEvent], Event] = event_of
-        """`_io.namespaced_caller` and the server's backend replace this conversion."""
+        self.event_of: Callable[[WatchEvent], Any] = event_of
+        """Namespaces, typed watches and the server's backend replace this conversion."""
         self.feeds: tuple[Feed, ...] = ()
-        self.events: deque[tuple[Feed, Event, int]] = deque()
+        self.events: deque[tuple[Feed, Any, int]] = deque()
         """The received events with their sizes in bytes, until they move to `taken`."""
-        self.taken: deque[tuple[Feed, Event]] = deque()
+        self.taken: deque[tuple[Feed, Any]] = deque()
         """The events that the application reads next, possibly from another thread."""
         self.last_feed: Feed | None = None
         """The feed of the event that the application is processing, until it requests the next."""
@@ -62,7 +63,12 @@ class Reader:
         self.wanted: Promise | None = None
         """Completed when the watch has events or has ended. None if no task waits."""
 
-    def read(self) -> Event | None:
+    def convert_events(self, convert: Callable[[Event], object]) -> None:
+        """Apply `convert` to all later events. Its result must have their `revision`."""
+        decode = self.event_of
+        self.event_of = lambda message: convert(decode(message))
+
+    def read(self) -> Any:
         """Remove and return the next event of `taken`, or None.
 
         Any thread may call this, but only one at a time.

@@ -11,7 +11,7 @@ itself when it is garbage collected, in any thread.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from functools import partial
 from operator import index
 from types import TracebackType
@@ -34,6 +34,7 @@ from kvorum._errors import (
 from kvorum._io.caller import Caller
 from kvorum._io.pump import Pump
 from kvorum._io.tasks import cancel_and_wait, ignore_error, start_task
+from kvorum._kv.conversion import unchanged
 from kvorum._operations import as_int64, as_seconds
 from kvorum._types import Duration, Event, Item, ScanResult
 from kvorum_proto.command_pb2 import Query
@@ -61,7 +62,7 @@ CHECK_SECONDS = 0.1
 """How long a check waits for a progress notification, and the pause after it finds a lag."""
 
 
-class Watch:
+class Watch[EventT = Event]:
     """An async iterator over the changes to a key or range, each delivered once and in order.
 
     Created by `AsyncClient.watch`; do not construct it directly. The watch starts when it is
@@ -97,6 +98,7 @@ class Watch:
         """
         self._staleness_ms_max: int | None = None
         """If set, any replica within this bound may supply the start revision and its items."""
+        self._convert: Callable[[Event], EventT] = unchanged
         self._reader: Reader | None = None
         self._pump: Pump[WatchedFrame] | None = None
         self._is_closed = False
@@ -157,6 +159,9 @@ class Watch:
                     [self._create(group, revision) for group, revision in start_revisions.items()],
                     pump.loop.time(),
                 )
+                if self._convert is not unchanged:
+                    # Convert on arrival. After `_read`, an interrupt could lose the event.
+                    self._reader.convert_events(self._convert)
                 if self.checks_silence:
                     self._connections.watches.record_wait(self._reader, pump.loop.time())
                 pump.flush_soon()
@@ -228,13 +233,13 @@ class Watch:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Event:
+    async def __anext__(self) -> EventT:
         while (event := self._read()) is None:
             if not await self._take(1):
                 raise StopAsyncIteration
         return event
 
-    async def next(self, timeout: Duration | None = None) -> Event | None:
+    async def next(self, timeout: Duration | None = None) -> EventT | None:
         """Wait for the next event.
 
         Args:
@@ -273,19 +278,20 @@ class Watch:
             return False
         return True
 
-    def _read(self) -> Event | None:
+    def _read(self) -> EventT | None:
         """Return the next fetched event, or None if `_take` must fetch more. Thread-safe; does not
         block.
         """
         self._connections.check_process()
-        return None if self._reader is None else self._reader.read()
+        event: EventT | None = None if self._reader is None else self._reader.read()
+        return event
 
     def _has_buffered(self, revision: int) -> bool:
         """Return whether the next event to fetch has arrived and is of `revision`."""
         if self._reader is None or not self._reader.events:
             return False
         _feed, event, _size = self._reader.events[0]
-        return event.revision == revision
+        return bool(event.revision == revision)
 
     async def _take(self, count: int) -> bool:
         """Wait to fetch up to `count` events for `_read`. Return False if the watch is closed, and
@@ -348,7 +354,7 @@ class Watch:
                 self._connections.watches.leave(feed, pump.loop.time())
             pump.flush_soon()
 
-    def present(self) -> AsyncIterator[Event]:
+    def present(self) -> AsyncIterator[EventT]:
         """Iterate over the keys that already exist in the watched range when the watch starts.
 
         Together with the watch's own events, this gives the complete state without a gap.
@@ -374,9 +380,9 @@ class Watch:
         """
         return _scan.Paged(self._initial_events())
 
-    async def _initial_events(self) -> AsyncIterator[Iterable[Event]]:
+    async def _initial_events(self) -> AsyncIterator[Iterable[EventT]]:
         async for page in await self._initial_pages():
-            yield [put_of(item) for item in page]
+            yield [self._convert(put_of(item)) for item in page]
 
     async def _initial_pages(self) -> AsyncIterator[Iterable[Item]]:
         """Start the watch, and return the pages of its range as it was just before the start."""
@@ -450,29 +456,29 @@ class Watch:
         return self._pump.loop.time() - self._connections.watches.received_at(self._reader)
 
 
-class BlockingWatch(BlockingContext[Watch]):
+class BlockingWatch[EventT = Event](BlockingContext[Watch[EventT]]):
     """Blocking version of `Watch`, with the same methods and properties.
 
     Created by the methods of `Client` and its objects; do not construct it directly. It has already
     started when `watch` returns.
     """
 
-    close = releasing(Watch.close)
-    present = iterating(Watch.present)
-    request_progress = blocking(Watch.request_progress)
-    places = attribute(Watch.places)
-    stale_for = attribute(Watch.stale_for)
+    close = releasing(Watch[EventT].close)
+    present = iterating(Watch[EventT].present)
+    request_progress = blocking(Watch[EventT].request_progress)
+    places = attribute(Watch[EventT].places)
+    stale_for = attribute(Watch[EventT].stale_for)
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Event:
+    def __next__(self) -> EventT:
         while (event := self._original._read()) is None:
             if not self._thread.run(partial(self._original._take, EVENTS_MAX)):
                 raise StopIteration
         return event
 
-    def next(self, timeout: Duration | None = None) -> Event | None:
+    def next(self, timeout: Duration | None = None) -> EventT | None:
         """Wait for the next event.
 
         Args:

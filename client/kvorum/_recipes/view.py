@@ -29,6 +29,7 @@ from kvorum._errors import (
 )
 from kvorum._io.caller import Caller
 from kvorum._io.tasks import start_task
+from kvorum._kv.conversion import unchanged
 from kvorum._kv.key_dict import KeyMapping
 from kvorum._kv.leases.reentry_check import ReentryCheck
 from kvorum._kv.reading import as_staleness_ms
@@ -43,7 +44,7 @@ RELOAD_PAUSE_SECONDS = 0.5
 """The delay between attempts to reload the range."""
 
 
-class View(KeyMapping[Item]):
+class View[ItemT = Item](KeyMapping[ItemT]):
     """A read-only mapping from keys to items that is kept in memory and up to date.
 
     Created by `AsyncClient.view`; do not construct it directly. Entering it with `async with` loads
@@ -70,7 +71,8 @@ class View(KeyMapping[Item]):
         self._timeout = caller.seconds(timeout)
         self._make_watch = partial(watch, timeout=self._timeout)
         self._watch = self._make_watch()
-        self._items: dict[bytes, Item] = {}
+        self._convert: Callable[[Item], ItemT] = unchanged
+        self._items: dict[bytes, ItemT] = {}
         self._reentry = ReentryCheck("the view is already in use; create one for each 'async with'")
         self._opening = asyncio.Lock()
         self._follower: asyncio.Task[None] | None = None
@@ -127,9 +129,9 @@ class View(KeyMapping[Item]):
     async def _load(self, staleness_ms_max: int | None) -> None:
         watch = self._make_watch()
         watch._staleness_ms_max = staleness_ms_max
-        items: dict[bytes, Item] = {}
+        items: dict[bytes, ItemT] = {}
         async for page in await watch._initial_pages():
-            items |= {item.key: item for item in page}
+            items |= {item.key: self._convert(item) for item in page}
         self._watch = watch
         self._items = items
         self._notify()
@@ -139,7 +141,7 @@ class View(KeyMapping[Item]):
             while not self._is_closed:
                 try:
                     async for event in self._watch:
-                        _apply(self._items, event)
+                        self._apply(event)
                         self._notify()
                 except Compacted:
                     await self._reload()
@@ -153,6 +155,13 @@ class View(KeyMapping[Item]):
                     "ended; create a new view in the current loop"
                 )
             raise
+
+    def _apply(self, event: Event) -> None:
+        item = event.item
+        if item is None:
+            self._items.pop(event.key, None)
+        else:
+            self._items[event.key] = self._convert(item)
 
     async def _reload(self) -> None:
         while True:
@@ -173,7 +182,7 @@ class View(KeyMapping[Item]):
 
     # --- Reading ---
 
-    def _readable_items(self) -> dict[bytes, Item]:
+    def _readable_items(self) -> dict[bytes, ItemT]:
         """Return the items. An open view raises after a fork, or if its updates have stopped."""
         if not self._is_closed:
             self._check_loaded()
@@ -182,7 +191,7 @@ class View(KeyMapping[Item]):
                 raise self._error.with_traceback(None)  # the traceback would grow with every access
         return self._items
 
-    def __getitem__(self, key: Bytes) -> Item:
+    def __getitem__(self, key: Bytes) -> ItemT:
         return self._readable_items()[as_bytes(key, "key")]
 
     def __iter__(self) -> Iterator[bytes]:
@@ -320,17 +329,17 @@ class View(KeyMapping[Item]):
                 await future
 
 
-class KeyWithItem(bytes):
-    """A key that also carries its `Item`.
+class KeyWithItem[ItemT](bytes):
+    """A key that also carries its item.
 
     `BlockingView.keys` returns such keys, so that `dict(view)` is a consistent snapshot even if the
     view changes during the copy.
     """
 
-    item: Item
+    item: ItemT
 
 
-class BlockingView(Reopening[View], KeyMapping[Item]):
+class BlockingView[ItemT = Item](Reopening[View[ItemT]], KeyMapping[ItemT]):
     """Blocking version of `View`, with the same methods and properties.
 
     Created by the methods of `Client` and its objects; do not construct it directly.
@@ -342,11 +351,11 @@ class BlockingView(Reopening[View], KeyMapping[Item]):
     each return a consistent snapshot.
     """
 
-    revision = attribute(View.revision)
-    stale_for = attribute(View.stale_for)
-    reloads = attribute(View.reloads)
-    wait_for = blocking(View.wait_for)
-    changes = iterating(View.changes)
+    revision = attribute(View[ItemT].revision)
+    stale_for = attribute(View[ItemT].stale_for)
+    reloads = attribute(View[ItemT].reloads)
+    wait_for = blocking(View[ItemT].wait_for)
+    changes = iterating(View[ItemT].changes)
 
     def _is_open(self) -> bool:
         return self._original._follower is not None and not self._original._is_closed
@@ -360,7 +369,7 @@ class BlockingView(Reopening[View], KeyMapping[Item]):
     def _load(self) -> None:
         self._open_until_dropped(self._original._open, self._original._close)
 
-    def __getitem__(self, key: Bytes) -> Item:
+    def __getitem__(self, key: Bytes) -> ItemT:
         return key.item if isinstance(key, KeyWithItem) else self._state()._original[key]
 
     def __iter__(self) -> Iterator[bytes]:
@@ -384,12 +393,12 @@ class BlockingView(Reopening[View], KeyMapping[Item]):
         """
         keys: dict[bytes, None] = {}
         for key, item in self.items():
-            key_with_item = KeyWithItem(key)
+            key_with_item: KeyWithItem[ItemT] = KeyWithItem(key)
             key_with_item.item = item
             keys[key_with_item] = None
         return keys.keys()
 
-    def items(self) -> ItemsView[bytes, Item]:
+    def items(self) -> ItemsView[bytes, ItemT]:
         """Return a snapshot of this view.
 
         Returns:
@@ -405,7 +414,7 @@ class BlockingView(Reopening[View], KeyMapping[Item]):
         """
         return self._state()._original._readable_items().copy().items()
 
-    def values(self) -> ValuesView[Item]:
+    def values(self) -> ValuesView[ItemT]:
         """Return a snapshot of the `Item` (value and metadata) of every key in this view.
 
         Returns:
@@ -418,11 +427,3 @@ class BlockingView(Reopening[View], KeyMapping[Item]):
                 assert [item.value for item in config.values()] == [b"red"]
         """
         return self._state()._original._readable_items().copy().values()
-
-
-def _apply(items: dict[bytes, Item], event: Event) -> None:
-    item = event.item
-    if item is None:
-        items.pop(event.key, None)
-    else:
-        items[event.key] = item

@@ -2,25 +2,32 @@
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from typing import Any, Literal, SupportsIndex, cast
 
 from kvorum._blocking import Blocking, blocking, entering, factory, iterating, plain
+from kvorum._core.scan import Paged
 from kvorum._errors import InvalidRequest
+from kvorum._kv.conversion import converted_pages
 from kvorum._kv.fences.fence import Holding
 from kvorum._kv.key_dict import KeyDict
-from kvorum._kv.watch import Places
+from kvorum._kv.ranges.snapshot import BlockingSnapshot, Snapshot
+from kvorum._kv.watch import BlockingWatch, Places, Watch
 from kvorum._operations import as_key
 from kvorum._recipes.methods import RecipeMethods
 from kvorum._recipes.optimistic import ATTEMPTS_MAX
+from kvorum._recipes.view import BlockingView, View
 from kvorum._transactions import methods
 from kvorum._transactions.methods import TransactionMethods
-from kvorum._transactions.transactions import Protocol, Transaction
-from kvorum._typed.snapshot import BlockingTypedSnapshot, TypedSnapshot
-from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
-from kvorum._typed.values import Codec, TypedItem, is_modified, typed_item, typed_items
-from kvorum._typed.view import BlockingTypedView, TypedView
-from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
+from kvorum._transactions.transactions import BlockingTransaction, Protocol, Transaction
+from kvorum._typed.aliases import (
+    BlockingTypedTransaction,
+    TypedSnapshot,
+    TypedTransaction,
+    TypedView,
+    TypedWatch,
+)
+from kvorum._typed.values import Codec, TypedEvent, TypedItem, is_modified, typed_item
 from kvorum._types import (
     Bytes,
     DeleteResult,
@@ -55,6 +62,7 @@ class TypedClient[T]:
             )
         self._client = client
         self._codec = codec
+        self._item = partial(TypedItem, codec=codec)
 
     async def get(
         self,
@@ -256,7 +264,12 @@ class TypedClient[T]:
                 t.put("hosts", ["db1"])
         """
         transaction = self._client.transaction(protocol=protocol, holding=holding, timeout=timeout)
-        return TypedTransaction(transaction, self._codec)
+        return self._with_codec(transaction)
+
+    def _with_codec(self, transaction: Transaction[Any, Any]) -> TypedTransaction[T]:
+        transaction._convert = self._item
+        transaction._encode = self._codec.encode
+        return transaction
 
     async def run_transaction[R](
         self,
@@ -281,12 +294,8 @@ class TypedClient[T]:
             await kv.put("hosts", '["db1"]')
             await kv.typed(JSON).run_transaction(add_host)
         """
-
-        def with_codec(t: Transaction) -> Awaitable[R]:
-            return function(TypedTransaction(t, self._codec))
-
         return await self._client.run_transaction(
-            with_codec,
+            lambda t: function(self._with_codec(t)),
             protocol=protocol,
             attempts_max=attempts_max,
             holding=holding,
@@ -329,7 +338,8 @@ class TypedClient[T]:
             page_size=page_size,
             timeout=timeout,
         )
-        return typed_items(items, self._codec)
+        assert isinstance(items, Paged)
+        return converted_pages(self._item, items.pages)
 
     async def snapshot(
         self,
@@ -350,8 +360,11 @@ class TypedClient[T]:
             wallets = await kv.typed(JSON).snapshot(prefix="wallet/")
             assert sum([item.value async for item in wallets.scan()]) == 100
         """
-        snapshot = await self._client.snapshot(prefix=prefix, start=start, end=end, timeout=timeout)
-        return TypedSnapshot(snapshot, self._codec)
+        snapshot: Snapshot[Any] = await self._client.snapshot(
+            prefix=prefix, start=start, end=end, timeout=timeout
+        )
+        snapshot._convert = self._item
+        return snapshot
 
     def watch(
         self,
@@ -378,7 +391,7 @@ class TypedClient[T]:
                     assert event.value == 3
                     break
         """
-        watch = self._client.watch(
+        watch: Watch[Any] = self._client.watch(
             key,
             prefix=prefix,
             start=start,
@@ -388,7 +401,8 @@ class TypedClient[T]:
             only=only,
             timeout=timeout,
         )
-        return TypedWatch(watch, self._codec)
+        watch._convert = partial(TypedEvent, codec=self._codec)
+        return watch
 
     def view(
         self,
@@ -412,7 +426,7 @@ class TypedClient[T]:
             async with kv.typed(JSON).view(prefix="config/") as config:
                 assert config["config/size"].value == 3
         """
-        view = self._client.view(
+        view: View[Any] = self._client.view(
             key=key,
             prefix=prefix,
             start=start,
@@ -420,7 +434,8 @@ class TypedClient[T]:
             max_staleness=max_staleness,
             timeout=timeout,
         )
-        return TypedView(view, self._codec)
+        view._convert = self._item
+        return view
 
 
 _run_transaction = blocking(TypedClient[Any].run_transaction)
@@ -439,10 +454,10 @@ class BlockingTypedClient[T](Blocking[TypedClient[T]]):
     compare_and_set = blocking(TypedClient[T].compare_and_set)
     update = blocking(TypedClient[T].update)
     scan = iterating(TypedClient[T].scan)
-    snapshot = blocking(TypedClient[T].snapshot, BlockingTypedSnapshot)
-    watch = entering(TypedClient[T].watch, BlockingTypedWatch)
-    view = factory(TypedClient[T].view, BlockingTypedView)
-    transaction = plain(TypedClient[T].transaction, BlockingTypedTransaction)
+    snapshot = blocking(TypedClient[T].snapshot, BlockingSnapshot)
+    watch = entering(TypedClient[T].watch, BlockingWatch)
+    view = factory(TypedClient[T].view, BlockingView)
+    transaction = plain(TypedClient[T].transaction, BlockingTransaction)
 
     def run_transaction[R](
         self,
@@ -456,7 +471,7 @@ class BlockingTypedClient[T](Blocking[TypedClient[T]]):
         """Run the synchronous `function` in a transaction, and retry it after conflicts."""
 
         def with_twin(t: TypedTransaction[T]) -> R:
-            return function(BlockingTypedTransaction(t, self._local()._thread))
+            return function(BlockingTransaction(t, self._local()._thread))
 
         # `_blocking` runs the function in the caller's thread and makes it awaitable.
         awaitable = cast("Callable[[TypedTransaction[T]], Awaitable[R]]", with_twin)

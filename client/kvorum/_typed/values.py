@@ -5,13 +5,11 @@ therefore fails only that access, and never a scan, a watch or a view.
 """
 
 import json
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Literal
 
-from kvorum._core.scan import Paged
-from kvorum._interrupts import ResumableMap
 from kvorum._types import Bytes, Event, Item, decode_value
 
 
@@ -118,20 +116,6 @@ def is_modified[T](value: T, stored: bytes, codec: Codec[T]) -> bool:
 
 def typed_item[T](raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
     return None if raw is None else TypedItem(raw, codec)
-
-
-def typed_items[T](items: AsyncIterator[Item], codec: Codec[T]) -> AsyncIterator[TypedItem[T]]:
-    return converted(items, lambda item: TypedItem(item, codec))
-
-
-def converted[T](items: AsyncIterator[Any], convert: Callable[[Any], T]) -> AsyncIterator[T]:
-    async def pages() -> AsyncIterator[Iterable[T]]:
-        assert isinstance(items, Paged)
-        async for page in items.pages:
-            # Keep the page lazy, because a transaction validates every item that is consumed.
-            yield ResumableMap(convert, page)
-
-    return Paged(pages())
 
 
 class TypedEvent[T]:

@@ -1,6 +1,5 @@
 """Values as text, JSON or models, with both clients."""
 
-import inspect
 import io
 import os
 import pickle
@@ -18,9 +17,11 @@ from kvorum import (
     DecodeError,
     InvalidRequest,
     OutOfBounds,
-    Transaction,
+    TypedTransaction,
+    TypedView,
+    TypedWatch,
 )
-from kvorum._typed import client, transaction, values, view, watch
+from kvorum._typed import client, values
 from tests.unit.client.interrupts import each_interrupt
 
 
@@ -41,8 +42,8 @@ async def test_invalid_value_raises_an_error_that_names_its_key(kv):
 async def test_view_and_watch_survive_an_invalid_value(kv):
     numbers = kv.typed(JSON)
     async with numbers.view("size") as sizes, numbers.watch("size", previous=True) as changes:
-        assert isinstance(sizes, view.TypedView)
-        assert isinstance(changes, watch.TypedWatch)
+        assert isinstance(sizes, TypedView)
+        assert isinstance(changes, TypedWatch)
         await kv.put_many({"size": "{oops", "size2": "0"})
         await sizes.wait_for()
         with pytest.raises(DecodeError):
@@ -89,6 +90,7 @@ def test_blocking_client_has_the_same_behavior(cluster):
 PROGRAM = """
 from collections.abc import Mapping
 from typing import assert_type
+import kvorum
 from kvorum import TEXT, AsyncClient, Client, Item, PutResult, TypedItem
 
 async def views_accept_str_keys(kv: Client, async_kv: AsyncClient) -> Mapping[bytes, Item]:
@@ -128,6 +130,18 @@ def with_threads(kv: Client) -> None:
     assert_type(kv.typed(TEXT).view("a")["a"].value, str)
     kv.typed(TEXT).put("a", 1)  # type: ignore[arg-type]
 
+def results_are_generic(kv: Client, t: kvorum.BlockingTypedTransaction[str]) -> None:
+    assert_type(t.get("a"), TypedItem[str] | None)
+    t.put("a", b"bytes")  # type: ignore[arg-type]
+    with kv.typed(TEXT).transaction() as typed, kv.transaction() as plain:
+        results_are_generic(kv, typed)
+        results_are_generic(kv, plain)  # type: ignore[arg-type]
+        assert_type(plain.get("a"), Item | None)
+        plain.put("a", 1)  # type: ignore[arg-type]
+    assert_type(next(kv.typed(TEXT).snapshot().scan()), TypedItem[str])
+    assert_type(next(kv.snapshot().scan()), Item)
+    assert_type(next(kv.watch("a")), kvorum.Event)
+
 async def results_need_no_check_for_none(kv: Client, async_kv: AsyncClient) -> int:
     kv.update("a", lambda old: "new").value
     kv.optimistic("a").update(lambda old: "new").value
@@ -150,7 +164,7 @@ async def test_typed_transaction_is_retried_after_a_conflict(kv):
     lists, seen = kv.typed(JSON), []
 
     async def append(t):
-        assert isinstance(t, transaction.TypedTransaction)
+        assert isinstance(t, TypedTransaction)
         seen.append((await t.get("a")).value)
         if len(seen) == 1:
             await lists.put("a", [2])
@@ -235,14 +249,6 @@ def test_scan_with_two_readers_validates_the_items_of_both(cluster):
             with pytest.raises(Conflict):
                 t.__exit__(None, None, None)
             t, items = start()
-
-
-def test_typed_transaction_has_every_method_and_argument_of_a_transaction():
-    def parameters(kind):
-        methods = inspect.getmembers(kind, inspect.isfunction)
-        return {name: [*inspect.signature(f).parameters] for name, f in methods if name[0] != "_"}
-
-    assert parameters(transaction.TypedTransaction) == parameters(Transaction)
 
 
 def test_typed_increment_respects_its_bounds(cluster):

@@ -6,7 +6,7 @@ from itertools import permutations, product
 
 import pytest
 
-from kvorum import JSON, AsyncClient, Client, InvalidRequest, Transaction, TypedTransaction
+from kvorum import JSON, AsyncClient, Client, InvalidRequest, Transaction
 
 
 class Wrapper:
@@ -113,10 +113,10 @@ def test_repeated_exit_does_not_change_the_outcome(cluster):
         assert kv.get("exits").text == "1"
 
 
-@pytest.mark.parametrize("kind", [Transaction, TypedTransaction])
-def test_exit_is_recognized_as_a_coroutine_function(kind):
-    # `AsyncMock(spec=kind)` makes this check.
-    assert inspect.iscoroutinefunction(inspect.unwrap(inspect.getattr_static(kind, "__aexit__")))
+def test_exit_is_recognized_as_a_coroutine_function():
+    # `AsyncMock(spec=Transaction)` makes this check.
+    method = inspect.getattr_static(Transaction, "__aexit__")
+    assert inspect.iscoroutinefunction(inspect.unwrap(method))
 
 
 async def test_transaction_that_is_not_entered_rejects_reads_and_writes(kv):

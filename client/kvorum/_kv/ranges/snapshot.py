@@ -1,13 +1,13 @@
 """The public `Snapshot` class."""
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 
 from kvorum._blocking import Blocking, blocking, iterating
-from kvorum._core import scan as _scan
 from kvorum._core.results import GET
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
+from kvorum._kv.conversion import converted, converted_pages, unchanged
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.ranges.cuts import Cut, start_page
 from kvorum._kv.ranges.scans import RangeScan
@@ -18,7 +18,7 @@ from kvorum_proto.command_pb2 import Query
 
 
 @traced("snapshot.", "_caller", scan="snapshot.scan")
-class Snapshot:
+class Snapshot[ItemT = Item]:
     """One state of a range, which contains only whole transactions.
 
     Created by `AsyncClient.snapshot`; do not construct it directly. It holds no locks and stores no
@@ -32,11 +32,12 @@ class Snapshot:
         self._key = key
         self._range_end = range_end
         self._revisions = revisions
+        self._convert: Callable[[Item], ItemT] = unchanged
 
     def __repr__(self) -> str:
         return f"<Snapshot at the revisions {self._revisions}>"
 
-    async def get(self, key: Bytes, *, timeout: Duration | None = None) -> Item | None:
+    async def get(self, key: Bytes, *, timeout: Duration | None = None) -> ItemT | None:
         """Read one key.
 
         Returns:
@@ -49,11 +50,11 @@ class Snapshot:
             assert await snapshot.get("color") is None
         """
         name = self._own_key(key)
-        return await self._caller.finish(self._start_get(name, timeout))
+        return converted(self._convert, await self._caller.finish(self._start_get(name, timeout)))
 
     async def get_many(
         self, keys: Iterable[Bytes], *, timeout: Duration | None = None
-    ) -> KeyDict[Item | None]:
+    ) -> KeyDict[ItemT | None]:
         """Read many keys concurrently.
 
         Returns:
@@ -68,7 +69,9 @@ class Snapshot:
         reject_string(keys, "keys")
         names = list(dict.fromkeys(map(self._own_key, keys)))
         items = await self._caller.finish_each(lambda name: self._start_get(name, timeout), names)
-        return KeyDict(zip(names, items, strict=True))
+        return KeyDict(
+            (name, converted(self._convert, item)) for name, item in zip(names, items, strict=True)
+        )
 
     def scan(
         self,
@@ -84,7 +87,7 @@ class Snapshot:
         keys_only: bool = False,
         page_size: int = 1000,
         timeout: Duration | None = None,
-    ) -> AsyncIterator[Item]:
+    ) -> AsyncIterator[ItemT]:
         """Iterate over the items of a range in key order.
 
         Example::
@@ -107,7 +110,7 @@ class Snapshot:
             async for page in scan.pages(timeline, Cut(self._revisions_of(timeline))):
                 yield page
 
-        return _scan.Paged(pages())
+        return converted_pages(self._convert, pages())
 
     async def count(
         self,
@@ -173,13 +176,13 @@ class Snapshot:
             )
 
 
-class BlockingSnapshot(Blocking[Snapshot]):
+class BlockingSnapshot[ItemT = Item](Blocking[Snapshot[ItemT]]):
     """Blocking version of `Snapshot`, with the same methods.
 
     Created by `Client.snapshot`; do not construct it directly.
     """
 
-    get = blocking(Snapshot.get)
-    get_many = blocking(Snapshot.get_many)
-    scan = iterating(Snapshot.scan)
-    count = blocking(Snapshot.count)
+    get = blocking(Snapshot[ItemT].get)
+    get_many = blocking(Snapshot[ItemT].get_many)
+    scan = iterating(Snapshot[ItemT].scan)
+    count = blocking(Snapshot[ItemT].count)

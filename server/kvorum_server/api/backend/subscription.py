@@ -10,7 +10,7 @@ calls ``attach`` and receives the missed events from the partition's stored hist
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Protocol, cast
+from typing import Final, Protocol, cast
 
 from kvorum import Busy, KvorumError, LimitExceeded, TooStale, Unavailable
 from kvorum_proto.command_pb2 import BUSY, Query
@@ -162,7 +162,7 @@ class WatchRelay:
             caller.query_and_forget(dispatcher.contact, Query(), DONE)
         self._registry = caller.connections.watches
         self._reader = self._registry.begin([create], self._pump.loop.time())
-        self._reader.event_of = lambda message: cast(Any, message)  # keep the messages as they are
+        self._reader.event_of = lambda message: message  # keep the messages as they are
         # The client library expects a future here, and calls `set_result` when events arrive. This
         # object imitates a future that `take` resets, so it can be notified repeatedly.
         self._reader.wanted = self
