@@ -216,6 +216,15 @@ class ReadMethods(ClientBase):
             keys_only=keys_only,
             page_size=page_size,
         )
+        return _scan.Paged(self._pages(scan, revision, max_staleness, timeout))
+
+    def _pages(
+        self,
+        scan: RangeScan,
+        revision: int | Time,
+        max_staleness: Duration | None,
+        timeout: Duration | None,
+    ) -> AsyncIterator[Iterable[Item]]:
         point = as_point(revision, "revision")
         if max_staleness is not None:
             allow_staleness(scan.query, max_staleness)
@@ -223,7 +232,7 @@ class ReadMethods(ClientBase):
         async def pages() -> AsyncIterator[Iterable[Item]]:
             timeline = await Timeline.of(self._caller, *scan.range, timeout, "scan")
             if not point:
-                cut = await present_cut(timeline, scan.query)
+                cut = await present_cut(timeline, scan.query, scan.decoder)
             elif max_staleness is None:
                 cut = await past_cut(timeline, point)
             else:
@@ -231,7 +240,7 @@ class ReadMethods(ClientBase):
             async for page in scan.pages(timeline, cut):
                 yield page
 
-        return _scan.Paged(pages())
+        return pages()
 
     async def count(
         self,

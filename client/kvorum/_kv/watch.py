@@ -19,7 +19,7 @@ from typing import Any, Self
 
 from kvorum._blocking import BlockingContext, attribute, blocking, iterating, releasing
 from kvorum._core import scan as _scan
-from kvorum._core.results import RANGE
+from kvorum._core.results import RANGE, Decoder
 from kvorum._core.subscriptions import Reader
 from kvorum._core.watch_registry import WatchRegistry
 from kvorum._errors import (
@@ -389,7 +389,9 @@ class Watch[EventT = Event]:
         await self._begin()
         return self._items_before(self._start_revisions)
 
-    def _items_before(self, start_revisions: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
+    def _items_before(
+        self, start_revisions: Mapping[int, int], decoder: Decoder[ScanResult] = RANGE
+    ) -> AsyncIterator[Iterable[Item]]:
         """Iterate over the pages of the watched range as it was just before `start_revisions`."""
 
         async def read_page(group: int, page: Query) -> ScanResult:
@@ -398,7 +400,7 @@ class Watch[EventT = Event]:
                 return ScanResult(revision, (), 0)
             page.range.revision = revision
             route = self._caller.dispatcher.route(group, any_replica=bool(page.consistency))
-            return await self._caller.query(route, page, RANGE, self._timeout)
+            return await self._caller.query(route, page, decoder, self._timeout)
 
         query = Query()
         query.range.key, query.range.range_end = self._wanted.key, self._wanted.range_end

@@ -9,12 +9,12 @@ from kvorum_server.kv.commands.lock_table import LockTable
 def read_floor_with_pages(patch):
     """A scan requests its pages without waiting for the revisions of all partitions."""
 
-    async def floor_and_cut(timeline, query, countdown):
+    async def floor_and_cut(timeline, query, countdown, *decoder):
         floor, cut = {}, cuts.Cut({})
         for group in timeline.groups:
             one = cuts.replace(timeline, groups=(group,), timeout=countdown.remaining)
             floor |= await cuts._floor(one)
-            read = await cuts._read(one, query)
+            read = await cuts._read(one, query, *decoder)
             cut.revisions.update(read.revisions)
             cut.first_pages.extend(read.first_pages)
         return floor, cut
@@ -26,10 +26,10 @@ def scan_past_locks(patch):
     """A scan does not wait for the transactions that have locked keys in its range."""
     original = cuts._read
 
-    async def read(timeline, query):
+    async def read(timeline, query, *decoder):
         query = Query.FromString(query.SerializeToString())
         query.range.ignores_locks = len(timeline.groups) > 1
-        return await original(timeline, query)
+        return await original(timeline, query, *decoder)
 
     patch.setattr(cuts, "_read", read)
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from kvorum._core import scan as _scan
-from kvorum._core.results import RANGE
+from kvorum._core.results import RANGE, Decoder
 from kvorum._errors import Compacted, Locked
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.countdown import Countdown
@@ -50,13 +50,18 @@ class Cut:
 
 
 def start_page(
-    caller: Caller, group: int, query: Query, revision: int, timeout: Duration | None
+    caller: Caller,
+    group: int,
+    query: Query,
+    revision: int,
+    timeout: Duration | None,
+    decoder: Decoder[ScanResult] = RANGE,
 ) -> Pending[ScanResult]:
     if revision:
         query = Query.FromString(query.SerializeToString())
         query.range.revision = revision
     route = caller.dispatcher.route(group, any_replica=query.consistency == Query.STALE)
-    return caller.start_query(route, query, RANGE, timeout)
+    return caller.start_query(route, query, decoder, timeout)
 
 
 async def present_revisions(timeline: Timeline) -> Revisions:
@@ -64,18 +69,20 @@ async def present_revisions(timeline: Timeline) -> Revisions:
     return (await present_cut(timeline, _probe(timeline))).revisions
 
 
-async def present_cut(timeline: Timeline, query: Query) -> Cut:
+async def present_cut(
+    timeline: Timeline, query: Query, decoder: Decoder[ScanResult] = RANGE
+) -> Cut:
     """Return a cut for the range `query` that includes all acknowledged writes.
 
     The cut of a count always has its `first_pages`. A stale `query` reads each group independently.
     """
     if len(timeline.groups) <= 1 or query.consistency == Query.STALE:
-        return await _read(timeline, query)
+        return await _read(timeline, query, decoder)
     caller = timeline.caller
     clock = asyncio.get_running_loop().time
     with caller.countdown(timeline.timeout) as countdown:
         started_at = clock()
-        floor, cut = await _floor_and_cut(timeline, query, countdown)
+        floor, cut = await _floor_and_cut(timeline, query, countdown, decoder)
         hold_seconds = hold_seconds_for(HOLD_FACTOR * (clock() - started_at))
         attempts = 0
         while not await _is_whole(replace(timeline, timeout=countdown.remaining), floor, cut):
@@ -86,11 +93,13 @@ async def present_cut(timeline: Timeline, query: Query) -> Cut:
         return cut
 
 
-async def _read(timeline: Timeline, query: Query) -> Cut:
+async def _read(timeline: Timeline, query: Query, decoder: Decoder[ScanResult] = RANGE) -> Cut:
     caller = timeline.caller
     if not query.range.count_only:
         query = _scan.with_short_pages(query)
-    calls = [start_page(caller, group, query, 0, timeline.timeout) for group in timeline.groups]
+    calls = [
+        start_page(caller, group, query, 0, timeline.timeout, decoder) for group in timeline.groups
+    ]
     pages = await caller.finish_all(calls)
     revisions = {group: page.revision for group, page in zip(timeline.groups, pages, strict=True)}
     return Cut(revisions, first_pages=pages)
@@ -112,10 +121,10 @@ async def _floor(timeline: Timeline) -> Revisions:
 
 
 async def _floor_and_cut(
-    timeline: Timeline, query: Query, countdown: Countdown
+    timeline: Timeline, query: Query, countdown: Countdown, decoder: Decoder[ScanResult] = RANGE
 ) -> tuple[Revisions, Cut]:
     floor = await _floor(replace(timeline, timeout=countdown.remaining))
-    return floor, await _read(replace(timeline, timeout=countdown.remaining), query)
+    return floor, await _read(replace(timeline, timeout=countdown.remaining), query, decoder)
 
 
 async def _is_whole(timeline: Timeline, floor: Revisions, cut: Cut) -> bool:

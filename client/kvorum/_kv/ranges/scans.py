@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from operator import attrgetter
 
 from kvorum._core import scan as _scan
-from kvorum._core.results import GET
+from kvorum._core.results import GET, RANGE, Decoder
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Pending
 from kvorum._kv.ranges.cuts import Cut, LaterWrite, start_page
@@ -22,6 +22,7 @@ class RangeScan:
     query: Query
     limit: int = 0
     matches: Callable[[bytes], object] | None = None
+    decoder: Decoder[ScanResult] = RANGE
 
     @classmethod
     def of(
@@ -34,6 +35,7 @@ class RangeScan:
         reverse: bool = False,
         keys_only: bool = False,
         page_size: int = 1000,
+        decoder: Decoder[ScanResult] = RANGE,
     ) -> RangeScan:
         if limit < 0 or page_size < 1:
             raise InvalidRequest(
@@ -50,7 +52,7 @@ class RangeScan:
         query.range.limit = min(read_limit or page_size, page_size, UINT32_MAX)
         query.range.reverse = reverse
         query.range.keys_only = keys_only
-        return cls(query, limit, matches)
+        return cls(query, limit, matches, decoder)
 
     @property
     def range(self) -> tuple[bytes, bytes]:
@@ -82,7 +84,9 @@ class RangeScan:
         groups = list(cut.revisions)
 
         def start(group: int, page: Query) -> Pending[ScanResult]:
-            return start_page(caller, group, page, cut.revisions[group], timeline.timeout)
+            return start_page(
+                caller, group, page, cut.revisions[group], timeline.timeout, self.decoder
+            )
 
         async def read_page(group: int, page: Query) -> ScanResult:
             return await caller.finish(start(group, page))

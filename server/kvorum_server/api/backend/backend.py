@@ -17,7 +17,7 @@ from kvorum_server.api.backend.hold import Hold
 from kvorum_server.api.backend.limits import PAGE_BYTES, Limits, PageSource
 from kvorum_server.api.backend.local_commits import LocalCommits
 from kvorum_server.api.backend.local_reads import STALE, WAIT_SECONDS_MAX
-from kvorum_server.api.backend.node_client import NodeClient, next_wire_page
+from kvorum_server.api.backend.node_client import NodeClient
 from kvorum_server.api.backend.origin import on_behalf_of
 from kvorum_server.api.backend.request_rules import DEFAULT_SECONDS
 from kvorum_server.api.backend.sdk import (
@@ -312,14 +312,14 @@ class Backend:
         post: Callable[[list[wire.Item]], None],
     ) -> None:
         """Pass each page to `post`. A page is read only when `sink` has capacity for it, so that a
-        waiting call holds no page in memory.
+        waiting call holds no page in memory. The pages must be decoded with `WIRE_RANGE`.
         """
         own_slots, node_slots = self.limits.page_slots(self.connection, source)
         while True:
             await sink.wait_for_capacity(PAGE_BYTES)
             async with own_slots, node_slots:
                 if sink.can_send(PAGE_BYTES):
-                    page = await next_wire_page(pages)
+                    page = await anext(pages, None)
                     if page is None:
                         return
                     post(page)

@@ -2,13 +2,13 @@
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextvars import ContextVar
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
 from kvorum import AsyncClient, ScanResult
-from kvorum_proto.command_pb2 import Item, Result
+from kvorum_proto.command_pb2 import Result
 from kvorum_proto.wire.rules import STORAGE_QUOTA
 from kvorum_server.api.backend.local_reads import LocalReads
 from kvorum_server.api.backend.origin import ORIGIN
@@ -32,18 +32,10 @@ def _wire_range(result: Result) -> ScanResult:
     return ScanResult(page.revision, cast(Any, page.items), page.count, page.next_key)
 
 
-_keeps_messages: ContextVar[bool] = ContextVar("keeps_messages", default=False)
-
-
-async def next_wire_page(pages: AsyncIterator[Any]) -> list[Item] | None:
-    """Return the next of the `pages` of a ``NodeClient``'s scan, or None at the end. The items stay
-    protobuf messages, because converting them back and forth would double the cost of the scan.
-    """
-    token = _keeps_messages.set(True)
-    try:
-        return await anext(pages, None)
-    finally:
-        _keeps_messages.reset(token)
+WIRE_RANGE = replace(RANGE, decode=_wire_range)
+"""Decodes a page whose items stay protobuf messages. Converting them back and forth would double
+the cost of a scan.
+"""
 
 
 class NodeClient(AsyncClient):
@@ -86,8 +78,6 @@ class NodeClient(AsyncClient):
         return ORIGIN.get()
 
     def serve_read(self, call: QueryCall) -> bool:
-        if call.decode is RANGE.decode and _keeps_messages.get():
-            call.decode = _wire_range
         return self.reads.serve(call, asyncio.get_running_loop().time())
 
     async def close(self) -> None:

@@ -15,7 +15,6 @@ from kvorum._core.log import SILENT
 from kvorum._core.results import DONE, RANGE, Decoder
 from kvorum._core.route import Route
 from kvorum._core.routing import RoutingTable
-from kvorum._core.scan import Paged
 from kvorum._core.watch_registry import QUIET_SECONDS, RETRYABLE_CODES
 from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
@@ -24,7 +23,7 @@ from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
 from kvorum._io.tasks import shielded
 from kvorum._kv.leases.lease_keeper import MANAGED_LEASE_MIN
-from kvorum._kv.ranges.scans import get_at
+from kvorum._kv.ranges.scans import RangeScan, get_at
 from kvorum._kv.ranges.timeline import Timeline, item_at, key_or_prefix
 from kvorum._kv.txn_reads import complete_reads, has_truncated_counts
 from kvorum._operations import (
@@ -88,8 +87,8 @@ __all__ = [
     "Keys",
     "LockAges",
     "LoggedIn",
-    "Paged",
     "QueryCall",
+    "RangeScan",
     "RecipeKey",
     "RemovedTtls",
     "Request",

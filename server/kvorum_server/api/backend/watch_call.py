@@ -11,6 +11,7 @@ from kvorum_proto.command_pb2 import Item
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from kvorum_proto.wire.watch_position import WatchPosition
 from kvorum_server.api.backend.backend import Backend
+from kvorum_server.api.backend.node_client import WIRE_RANGE
 from kvorum_server.api.backend.subscription import (
     EventBatch,
     EventEncoder,
@@ -114,7 +115,8 @@ async def serve_watch(
         await on_start(watch._wanted, starts)
         if post_existing is not None:
             source = (tuple(sorted(starts)), False)  # the scan must not be stale
-            await backend.send_pages(watch._items_before(starts), source, output, post_existing)
+            pages = watch._items_before(starts, WIRE_RANGE)
+            await backend.send_pages(pages, source, output, post_existing)
         await WatchCall(output, subscribe).run(
             backend.config.watch_progress_interval_ms / 1000,
             backend.config.watch_silence_ms_max / 1000,

@@ -13,9 +13,9 @@ from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.api.backend.backend import Backend
-from kvorum_server.api.backend.node_client import NodeClient
+from kvorum_server.api.backend.node_client import WIRE_RANGE, NodeClient
 from kvorum_server.api.backend.request_rules import DEFAULT_SECONDS, cluster_timeout
-from kvorum_server.api.backend.sdk import Paged, complete_reads, has_truncated_counts, range_of
+from kvorum_server.api.backend.sdk import RangeScan, complete_reads, has_truncated_counts, range_of
 from kvorum_server.api.backend.subscription import EventEncoder
 from kvorum_server.api.backend.watch_call import GrpcOutput, encode_changes, serve_watch
 from kvorum_server.api.store.requests import (
@@ -130,25 +130,19 @@ class Streams:
         with backend.count_scan(), backend.embedded() as client:
             request = parse(api.ScanRequest, message, backend.config)
             is_stale = request.HasField("max_staleness_ms")
-            start = request.start or None
-            end = request.end or None
-            prefix = request.prefix or None
-            items = client.scan(
-                start=start,
-                end=end,
-                prefix=prefix,
+            scan = RangeScan.of(
+                *range_of(request.start or None, request.end or None, request.prefix or None),
                 limit=request.limit,
                 reverse=request.reverse,
                 keys_only=request.keys_only,
-                revision=request.revision,
-                max_staleness=request.max_staleness_ms / 1000 if is_stale else None,
-                timeout=_page_timeout(context),
+                decoder=WIRE_RANGE,
             )
-            assert isinstance(items, Paged)
+            max_staleness = request.max_staleness_ms / 1000 if is_stale else None
+            pages = client._pages(scan, request.revision, max_staleness, _page_timeout(context))
             table = await client.caller.table("scan", _page_timeout(context))
-            source = (table.groups_of_range(*range_of(start, end, prefix)), is_stale)
+            source = (table.groups_of_range(*scan.range), is_stale)
             post = partial(_post_page, ITEMS_TAG, wire.Item.SerializeToString, context)
-            await backend.send_pages(items.pages, source, context, post)
+            await backend.send_pages(pages, source, context, post)
 
     async def watch(self, backend: Backend, message: bytes, context: TaskCall) -> None:
         # Count the call while it may wait for the partition table. Later, `serve_watch` counts it.
