@@ -1,7 +1,7 @@
 """Entry point of ``kvorum-server``, which runs one node.
 
 This module handles options, logging, the event loop and the exit code. The node itself is in
-``node/``, and the tools for data directories (``kvorum-server restore``) are in ``offline/``.
+``node/``, and the tools for data directories (``kvorum-server verify``) are in ``offline/``.
 
 An error that an operator can fix, such as an invalid option, a port in use or a corrupt directory,
 is reported as one line on standard error, without a traceback. The exit code is 2 for an invalid

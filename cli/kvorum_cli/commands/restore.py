@@ -2,6 +2,7 @@
 
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -15,10 +16,8 @@ from kvorum_cli.commands.restore_process import (
     Restored,
     check_empty,
     node_directory,
-    node_flags,
-    restore_for_all,
     restore_here,
-    restore_one,
+    restore_node,
 )
 from kvorum_cli.commands.restore_source import Source, from_archive, from_file, is_plain_file
 from kvorum_cli.internals.features import revision_hint
@@ -37,12 +36,23 @@ from kvorum_cli.views.output import (
 )
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.credentials.access_changes import ACCESS_CHOICES
+from kvorum_proto.files.restore_request import PARTITIONS_MAX, REVISION_BUMP_DEFAULT, RestoreTarget
+from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.text.amounts import parse_limits
 from kvorum_proto.text.quoting import as_typed
 from kvorum_proto.text.times import RelativeTime
 
 NODES_MAX = 15
+REPLICAS_MAX = 1 << 16
 REVISION_BUMP_MAX = 1 << 48
 REVISION_MIN_MAX = 1 << 52
+
+
+def _limits(_context: click.Context, _option: object, words: tuple[str, ...]) -> dict[str, int]:
+    try:
+        return parse_limits(words)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
 
 
 @click.command(
@@ -90,20 +100,26 @@ REVISION_MIN_MAX = 1 << 52
 )
 @click.option("--token", metavar="TEXT", help="ID of a restore on every machine.")
 @click.option(
-    "--partitions", type=Number(1), metavar="N", help="Number of partitions. [as in the backup]"
+    "--partitions",
+    type=Number(1, PARTITIONS_MAX),
+    metavar="N",
+    help="Number of partitions. [as in the backup]",
 )
 @click.option(
-    "--accept-loss", is_flag=True, help="Change the partitions although the backup is not final."
+    "--accept-loss",
+    "accepts_loss",
+    is_flag=True,
+    help="Change the partitions although the backup is not final.",
 )
 @click.option(
     "--replicas",
-    type=Number(1),
+    type=Number(1, REPLICAS_MAX),
     metavar="N",
     help=f"Replicas of each partition. [on a node: as before; or {REPLICAS_DEFAULT_HELP}]",
 )
 @click.option(
     "--write-quorum",
-    type=Number(0),
+    type=Number(0, REPLICAS_MAX),
     metavar="N",
     help="With paxos: replicas that must store a write before it is acknowledged; 0 = a majority. "
     "[on a node: as before; or 0]",
@@ -111,8 +127,9 @@ REVISION_MIN_MAX = 1 << 52
 @click.option(
     "--revision-bump",
     type=Number(1, REVISION_BUMP_MAX),
+    default=REVISION_BUMP_DEFAULT,
     metavar="N",
-    help="Amount to add to the revisions. [1000000000]",
+    help=f"Amount to add to the revisions. [{REVISION_BUMP_DEFAULT}]",
 )
 @click.option(
     "--revision-min",
@@ -122,7 +139,10 @@ REVISION_MIN_MAX = 1 << 52
 )
 @click.option(
     "--initial-level",
-    type=Number(0),
+    "level",
+    type=Number(0, FEATURE_LEVEL),
+    default=0,
+    envvar="KVORUM_INITIAL_LEVEL",
     metavar="N",
     help="Feature level, if not below the backup's. [KVORUM_INITIAL_LEVEL, or the highest]",
 )
@@ -135,6 +155,7 @@ REVISION_MIN_MAX = 1 << 52
     "--limit",
     "limits",
     multiple=True,
+    callback=_limits,
     metavar="NAME=VALUE",
     help="Raise a cluster limit; repeatable.",
 )
@@ -144,22 +165,13 @@ def restore(
     data: Path | None,
     to: str | None,
     before: str | None,
-    access: str | None,
     dry_run: bool,
     nodes: int | None,
     base_port: int | None,
     name: str | None,
     initial_cluster: str | None,
     token: str | None,
-    partitions: int | None,
-    accept_loss: bool,
-    replicas: int | None,
-    write_quorum: int | None,
-    initial_level: int | None,
-    without_users: bool,
-    limits: tuple[str, ...],
-    revision_bump: int | None,
-    revision_min: int | None,
+    **changes: Any,
 ) -> None:
     """Create a new cluster from FILE.
 
@@ -176,42 +188,37 @@ def restore(
     With --data, --name and --token, each machine loads its own partitions, which avoids their
     transfer. All machines then need the same FILE, --initial-cluster, --token and --revision-min.
     """
+    options = Options(file=Path(file), **changes)
     is_local = bool(nodes or base_port)
     # Variables never turn --data into a node's directory, whose contents would be replaced.
     is_on_node = config is not None or (data is None and token is None and not is_local)
     if data is None and not (is_on_node or dry_run):
         raise click.UsageError("--token, --nodes and --base-port require --data DIRECTORY")
     _check_target(is_on_node, (name, initial_cluster, token), is_local=is_local)
-    if token and revision_min is None:
+    if token and options.revision_min is None:
         raise click.UsageError(
             "two restores would issue the same fencing tokens; restore on one machine with "
             "--config, or give all machines the output of one 'date +%s%6N' as --revision-min"
         )
-    options = Options(
-        file=Path(file),
-        partitions=partitions,
-        accepts_loss=accept_loss,
-        replicas=replicas,
-        revision_bump=revision_bump,
-        revision_min=revision_min,
-        write_quorum=write_quorum,
-        initial_level=initial_level,
-        without_users=without_users,
-        access=access,
-        limits=limits,
+    target = RestoreTarget(
+        config=str(config) if config else None,
+        data=str(data) if data else None,
+        name=name,
+        initial_cluster=initial_cluster,
+        token=token,
     )
-    flags = node_flags(config, data, name, initial_cluster)
     directory = data
     if data is None and not is_plain_file(file) and (config or not dry_run):
-        directory = node_directory(options, flags)  # temporary copies belong on the node's disk
+        directory = node_directory(options, target)  # temporary copies belong on the node's disk
     if data and not (is_on_node or dry_run):
         check_empty(data)
     if isinstance(file, str):
         time = _time(to, before, is_shared=bool(token))
-        choice = AccessChoice(file, access, without_users)
+        choice = AccessChoice(file, options.access, options.without_users)
         opening = from_archive(options, choice, time, directory, is_before=before is not None)
     else:
-        _reject_archive_options(file, to=to, before=before, access=None if is_on_node else access)
+        access = None if is_on_node else options.access
+        _reject_archive_options(file, to=to, before=before, access=access)
         opening = from_file(options, None if dry_run else directory)
     with exiting_on_termination(), opening as source:
         if dry_run:
@@ -219,12 +226,9 @@ def restore(
             return
         options = source.options
         with progress_bar("restoring") as show:
-            if is_on_node:
-                restored = restore_for_all(options, flags, show)
-                next_step = _steps_for_members(restored, config)
-            elif data and name and initial_cluster and token:
-                restored = restore_one(options, data, name, initial_cluster, token, show)
-                next_step = ""
+            if is_on_node or token:
+                restored = restore_node(options, target, show)
+                next_step = _steps_for_members(restored, config) if is_on_node else ""
             else:
                 assert data is not None, "only a dry run has no target"
                 restored = restore_here(options, data, nodes or 1, base_port, show)

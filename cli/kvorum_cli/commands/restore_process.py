@@ -34,6 +34,12 @@ from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, require_serve
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.credentials.access_changes import AccessChanges
 from kvorum_proto.files.git_ignore import is_unused, make_ignored, remove_if_unused
+from kvorum_proto.files.restore_request import (
+    REVISION_BUMP_DEFAULT,
+    RestoreOptions,
+    RestoreTarget,
+    encode_request,
+)
 from kvorum_proto.runtime.server_extra import server_environment
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
@@ -44,26 +50,14 @@ SERVER_PREFIX = "kvorum-server: "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
-    """The options for every node. None selects the default of ``kvorum-server restore``."""
+class Options(RestoreOptions):
+    """The backup, and the options for every node."""
 
     file: Path
     stream: BinaryIO | None = None
     """The backup as a seekable stream, if `file` is an archive or inaccessible to a subprocess."""
-    partitions: int | None = None
-    accepts_loss: bool = False
-    replicas: int | None = None
-    revision_bump: int | None = None
-    revision_min: int | None = None
     revision_above: int = 0
     """The default of `revision_min` exceeds this revision, even if the clock is behind."""
-    write_quorum: int | None = None
-    initial_level: int | None = None
-    without_users: bool = False
-    access: str | None = None
-    is_archived: bool = False
-    limits: tuple[str, ...] = ()
-    """The cluster limits to raise, each as NAME=VALUE."""
 
     @property
     def size_bytes(self) -> int:
@@ -74,9 +68,9 @@ class Options:
         # No partition sustains a million writes per second. The time in microseconds therefore
         # exceeds every revision that was issued after an earlier restore of the same file.
         now_us = time.time_ns() // 1000
-        # If the archive has even higher revisions, start above them by the default of
-        # --revision-bump.
-        first = now_us if now_us > self.revision_above else self.revision_above + 10**9
+        first = now_us
+        if now_us <= self.revision_above:
+            first = self.revision_above + REVISION_BUMP_DEFAULT
         return replace(self, revision_min=self.revision_min or first)
 
 
@@ -102,42 +96,19 @@ class Restored:
     """The changes in the node's old catalog, or None if they are unknown."""
 
 
-def node_flags(
-    config: Path | None, data: Path | None, name: str | None, initial_cluster: str | None
-) -> list[str]:
-    """Return the flags that select a node. The server adds the variables and the file."""
-    data = data and data.absolute()
-    flags = {"config": config, "data": data, "name": name, "initial-cluster": initial_cluster}
-    return [f"--{flag}={value}" for flag, value in flags.items() if value is not None]
-
-
-def node_directory(options: Options, flags: list[str]) -> Path:
-    """Return the data directory of the node that `flags` select. Raise Stop on failure."""
-    last, _ = _run(options.with_first_revision(), [*flags, "--locate"], lambda _: None)
+def node_directory(options: Options, target: RestoreTarget) -> Path:
+    """Return the data directory of the node `target`. Raise Stop on failure."""
+    last, _ = _run(options, replace(target, only_locates=True), lambda _: None)
     return Path(str(last["data"]))
 
 
-def restore_for_all(options: Options, flags: list[str], show: Show) -> Restored:
-    """Restore all partitions on the node that `flags` select. Raise Stop on failure."""
+def restore_node(options: Options, target: RestoreTarget, show: Show) -> Restored:
+    """Restore the node `target` of a multi-machine cluster. Raise Stop on failure."""
     size_bytes = options.size_bytes
-    if options.access:
-        flags = [*flags, f"--access={options.access}"]
-    if options.is_archived:
-        flags = [*flags, "--archived"]
-    return _restore(options.with_first_revision(), flags, lambda done: show("", done, size_bytes))
-
-
-def restore_one(
-    options: Options, data: Path, name: str, initial_cluster: str, token: str, show: Show
-) -> Restored:
-    """Restore one node of a multi-machine cluster. Raise Stop on failure."""
-    size_bytes = options.size_bytes
-    target = _node(data, name, initial_cluster, token)
-    return _restore(options, target, lambda done: show(name, done, size_bytes))
-
-
-def _node(data: Path, name: str, initial_cluster: str, token: str) -> list[str]:
-    return [*node_flags(None, data, name, initial_cluster), f"--token={token}"]
+    name = target.name or ""
+    return _restore(
+        options.with_first_revision(), target, lambda done: show(name, done, size_bytes)
+    )
 
 
 def restore_here(
@@ -166,9 +137,15 @@ def restore_here(
         for number, node in enumerate(manifest.nodes):
             before = number * size_bytes
             made.append(data / node.name)
+            target = RestoreTarget(
+                data=str(data / node.name),
+                name=node.name,
+                initial_cluster=manifest.initial_cluster,
+                token=token,
+            )
             restored = _restore(
                 options,
-                _node(data / node.name, node.name, manifest.initial_cluster, token),
+                target,
                 lambda read_bytes, before=before, name=node.name: show(  # type: ignore[misc]
                     name, before + read_bytes, size_bytes * nodes
                 ),
@@ -204,30 +181,13 @@ def _header(options: Options) -> BackupHeader:
 
 
 def _run(
-    options: Options, target: list[str], progress: Callable[[int], None]
+    options: Options, target: RestoreTarget, progress: Callable[[int], None]
 ) -> tuple[dict[str, object], str]:
     """Run ``kvorum-server restore``, and return its last line and its standard error. Raise Stop
     on failure.
     """
-    command = [*require_server(), "restore", *target]
-    if options.partitions is not None:
-        command += ["--partitions", str(options.partitions)]
-    if options.replicas is not None:
-        command += ["--replicas", str(options.replicas)]
-    if options.revision_bump is not None:
-        command += ["--revision-bump", str(options.revision_bump)]
-    if options.revision_min is not None:
-        command += ["--revision-min", str(options.revision_min)]
-    if options.write_quorum is not None:
-        command += ["--write-quorum", str(options.write_quorum)]
-    if options.initial_level is not None:
-        command += ["--initial-level", str(options.initial_level)]
-    if options.accepts_loss:
-        command.append("--accept-loss")
-    if options.without_users:
-        command.append("--without-users")
-    command += [f"--limit={limit}" for limit in options.limits]
-    command += ["--", "-" if options.stream else str(options.file.absolute())]
+    file = "-" if options.stream else str(options.file.absolute())
+    command = [*require_server(), "restore", encode_request(file, target, options)]
     last: dict[str, object] = {}
     with subprocess.Popen(
         command,
@@ -272,7 +232,7 @@ def _stop(code: int, stderr_text: str) -> Stop:
     return Stop(Exit.BUG, f"kvorum-server restore exited with {code}: {line}")
 
 
-def _restore(options: Options, target: list[str], progress: Callable[[int], None]) -> Restored:
+def _restore(options: Options, target: RestoreTarget, progress: Callable[[int], None]) -> Restored:
     last, stderr_text = _run(options, target, progress)
     result = last["restored"]
     assert isinstance(result, dict), "the last line contains the result"

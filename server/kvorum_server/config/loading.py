@@ -358,7 +358,6 @@ def _parser() -> argparse.ArgumentParser:
               kvorum-server verify   check the directory without changing it
               kvorum-server reset    move the data aside, to receive that of a restored node
               kvorum-server recover  skip an entry, or create a new cluster from one node
-              kvorum-server restore  create the directory from a backup
               kvorum-server token    create a token when all credentials are lost"""),
         formatter_class=argparse.RawDescriptionHelpFormatter,
         argument_default=argparse.SUPPRESS,

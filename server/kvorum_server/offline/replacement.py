@@ -4,7 +4,6 @@ The log and the state may be mount points, so their files move one by one. Meanw
 keeps the node from starting, and lets a repeated command continue. No old file is deleted.
 """
 
-import argparse
 import errno
 import itertools
 import os
@@ -18,7 +17,6 @@ from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.files import lost_nodes
 from kvorum_proto.files.durability import make_durably, sync_directory
 from kvorum_proto.files.git_ignore import make_ignored
-from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, OldAccess, PendingRestore
 from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.loading import given_options
@@ -46,24 +44,12 @@ class SelectedNode:
     """Whether the operator has given the name. Otherwise `config` has the default name."""
 
 
-def add_node_flags(options: argparse.ArgumentParser) -> None:
-    options.add_argument(
-        "--config", type=expand_home, help="The node's configuration file. [KVORUM_CONFIG]"
-    )
-    options.add_argument(
-        "--data", type=expand_home, help="The node's data directory. [KVORUM_DATA, or the file]"
-    )
-    options.add_argument("--name", help="The node's name. [KVORUM_NAME, or the file]")
-
-
-def selected_node(given: argparse.Namespace) -> SelectedNode:
-    """Read a node's options from the flags of `add_node_flags`, the variables and the file."""
-    flags = {
-        "config": given.config,
-        "data": given.data and given.data.absolute(),
-        "name": given.name,
-    }
-    arguments = [f"--{name}={value}" for name, value in flags.items() if value is not None]
+def selected_node(
+    config: Path | str | None, data: Path | str | None, name: str | None
+) -> SelectedNode:
+    """Read a node's options from these flags, the variables and the file."""
+    flags = {"config": config, "data": data and Path(data).absolute(), "name": name}
+    arguments = [f"--{flag}={value}" for flag, value in flags.items() if value is not None]
     options = given_options(NODE_OPTIONS, arguments, os.environ)
     # A relative path, such as the default, refers to the unknown working directory of the node.
     if "data" not in options:

@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 
+from kvorum_proto.files.user_files import expand_home
 from kvorum_proto.peer_pb2 import PendingRestore
 from kvorum_server.offline import ToolError, ToolOptions
-from kvorum_server.offline.replacement import add_node_flags, replacing, selected_node
+from kvorum_server.offline.replacement import replacing, selected_node
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -13,14 +14,20 @@ def main(arguments: Sequence[str]) -> int:
         "Move a stopped node's data aside. The node then waits for the node on which you have run "
         "'kvorum backup restore', and never creates an empty cluster.",
     )
-    add_node_flags(options)
+    options.add_argument(
+        "--config", type=expand_home, help="The node's configuration file. [KVORUM_CONFIG]"
+    )
+    options.add_argument(
+        "--data", type=expand_home, help="The node's data directory. [KVORUM_DATA, or the file]"
+    )
+    options.add_argument("--name", help="The node's name. [KVORUM_NAME, or the file]")
     options.add_argument(
         "--discard-restore",
         action="store_true",
         help="Also reset a node on which a backup was restored.",
     )
     given = options.parse_args(arguments)
-    node = selected_node(given)
+    node = selected_node(given.config, given.data, given.name)
     config = node.config
     with replacing(config.data) as replacement:
         if node.is_named:  # a reset stores no name, so it does not need one

@@ -6,6 +6,7 @@ import io
 import json
 import shlex
 import urllib.request
+from pathlib import Path
 
 import pytest
 
@@ -16,9 +17,9 @@ from kvorum_proto.text.amounts import parse_limits
 from kvorum_proto.wire.backup_file import BackupReader
 from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.options import Config
-from kvorum_server.offline.restore import _parse_arguments
 from kvorum_server.transport.open_files import FileBudget
 from tests.kit.cluster import running_cluster
+from tests.unit.server.offline.restore_setup import restore_options
 
 
 async def test_limit_is_announced_and_raised(tmp_path, capfd):
@@ -55,16 +56,15 @@ async def test_limit_is_announced_and_raised(tmp_path, capfd):
         assert values["client_connections_max"] == files.client_streams(Config())
         await kv.backup(backup := io.BytesIO())
     header = BackupReader(io.BytesIO(backup.getvalue()), "backup").header
-    same, raised = restored(header), restored(header, "--limit=sessions_max=200000")
+    same, raised = restored(header), restored(header, sessions_max=200_000)
     assert (raised.settings["leases_max"], raised.settings["sessions_max"]) == (10, 200_000)
     assert same.cluster_id != raised.cluster_id, "nodes with different limits reject each other"
     with pytest.raises(ConfigError, match="cannot lower leases_max from 10 to 5"):
-        restored(header, "--limit=leases_max=5")
+        restored(header, leases_max=5)
 
 
-def restored(header, *options):
-    words = "file --data d --name n1 --initial-cluster n1=127.0.0.1:1 --token t --revision-min 1"
-    return _parse_arguments([*words.split(), *options]).bootstrap(header, b"")
+def restored(header, **limits):
+    return restore_options(Path(), limits=limits).bootstrap(header, b"")
 
 
 def metrics_of(address):

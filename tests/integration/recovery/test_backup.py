@@ -27,9 +27,10 @@ from kvorum import (
 )
 from kvorum._cluster.backup import STEP_SECONDS_MIN
 from kvorum_cli.commands.backup_text import revisions_text
-from kvorum_cli.commands.restore_process import Options, restore_here, restore_one
+from kvorum_cli.commands.restore_process import Options, restore_here, restore_node
 from kvorum_cli.main import run
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.files.restore_request import RestoreTarget
 from kvorum_proto.wire.backup_file import (
     BackupReader,
     BackupWriter,
@@ -504,12 +505,11 @@ def test_restore_progress_is_reported_in_file_bytes(
     saved: tuple[Path, list[Item], bytes], tmp_path: Path
 ) -> None:
     shown: list[tuple[str, int, int | None]] = []
-    restored = restore_one(
+    restored = restore_node(
         Options(file=saved[0], revision_min=5),
-        tmp_path / "n1",
-        "n1",
-        "n1=127.0.0.1:7400",
-        "t",
+        RestoreTarget(
+            data=str(tmp_path / "n1"), name="n1", initial_cluster="n1=127.0.0.1:7400", token="t"
+        ),
         lambda label, done, total: shown.append((label, done, total)),
     )
     assert restored.items == len(saved[1])

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum_cli.main import run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
-from tests.unit.server.offline.restore_setup import command, file_of
+from tests.unit.server.offline.restore_setup import file_of, request
 
 pytestmark = pytest.mark.slow
 
@@ -101,7 +101,7 @@ async def test_terminated_restore_deletes_its_directories(
         "kvorum": [*KVORUM, "backup", "restore", file, "--data", work / "new", "--nodes", "2"],
         "kvorum-server": [
             *(sys.executable, "-m", "kvorum_server", "restore"),
-            *command(work, "--name", "n2", "--data", str(work / "n2")),
+            *request(work, "n2"),
         ],
     }[program]
 

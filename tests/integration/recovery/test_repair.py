@@ -205,6 +205,6 @@ async def test_offline_tools_reject_a_running_node_and_print_help(tmp_path: Path
         assert (checked.returncode, checked.stderr) == (0, "")
         assert checked.stdout.endswith("no damage found\n")
         help_text = tool("--help").stdout
-        for name in ("verify", "recover", "restore"):
+        for name in ("verify", "recover", "reset"):
             assert f"kvorum-server {name}" in help_text
             assert f"usage: kvorum-server {name}" in tool(name, "--help").stdout

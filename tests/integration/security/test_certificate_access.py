@@ -191,7 +191,9 @@ async def test_revocation_survives_restart_verify_and_restore(
     arguments = ["--data", str(node.data), "--name", "n1", "--token", "once", *options]
     arguments += ["--revision-min", "1"]
     arguments += ["--initial-cluster", single.initial]
-    restored = await asyncio.to_thread(run_program, SERVER, "restore", str(file), *arguments)
+    restored = await asyncio.to_thread(
+        run_program, KVORUM, "backup", "restore", str(file), *arguments
+    )
     assert restored.returncode == 0, restored.stderr
     single.start()
     await expect_status_error(lost, node, "is revoked")

@@ -19,7 +19,7 @@ from kvorum import (
 )
 from kvorum_server.types import CATALOG_GROUP
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, run_program
-from tests.kit.fork_server import SERVER
+from tests.kit.fork_server import KVORUM, SERVER
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
 
@@ -160,7 +160,14 @@ async def test_restored_backup_includes_users(tmp_path: Path) -> None:
     arguments = ["--data", str(node.data), "--name", node.name, "--token", "once"]
     arguments += ["--revision-min", "1"]
     result = await asyncio.to_thread(
-        run_program, SERVER, "restore", str(file), *arguments, "--initial-cluster", restored.initial
+        run_program,
+        KVORUM,
+        "backup",
+        "restore",
+        str(file),
+        *arguments,
+        "--initial-cluster",
+        restored.initial,
     )
     assert result.returncode == 0, result.stderr
     try:

@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader, BackupUsers
+from kvorum_proto.files.restore_request import RestoreOptions, RestoreTarget, encode_request
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.wire.backup_file import (
@@ -123,8 +124,8 @@ def bootstrap_record(data: Path) -> Bootstrap:
     return Bootstrap.FromString(recovered.bootstrap)
 
 
-def command(directory: Path, *more: str) -> list[str]:
-    return [
-        *(str(directory / "a.kvb"), "--data", str(directory / "n1"), "--name", "n1"),
-        *("--initial-cluster", CLUSTER, "--token", "t", "--revision-min", "0", *more),
-    ]
+def request(directory: Path, name: str = "n1", target=None, **options) -> list[str]:
+    """Return the arguments of ``kvorum-server restore``. `target` overrides fields of the node."""
+    node = {"data": str(directory / name), "name": name, "initial_cluster": CLUSTER, "token": "t"}
+    selected = RestoreTarget(**node | (target or {}))
+    return [encode_request(str(directory / "a.kvb"), selected, RestoreOptions(**options))]

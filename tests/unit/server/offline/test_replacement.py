@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum_proto.files.restore_request import RestoreOptions, RestoreTarget, encode_request
 from kvorum_server import offline
 from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.options import Config
@@ -22,8 +23,9 @@ class Killed(BaseException):
 
 
 def restore(directory):
-    options = ["--config", str(directory / "node.toml"), "--revision-min", "1"]
-    return offline.run("restore", [str(directory / "a.kvb"), *options])
+    target = RestoreTarget(config=str(directory / "node.toml"))
+    request = encode_request(str(directory / "a.kvb"), target, RestoreOptions(revision_min=1))
+    return offline.run("restore", [request])
 
 
 def reset(directory):

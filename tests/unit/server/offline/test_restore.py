@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto.backup_pb2 import BackupGroup, BackupUsers
+from kvorum_proto.files.restore_request import REVISION_BUMP_DEFAULT
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import (
     BackupItem,
@@ -20,7 +21,6 @@ from kvorum_server.config.errors import ConfigError
 from kvorum_server.config.initial_cluster import InitialCluster
 from kvorum_server.config.options import Config
 from kvorum_server.kv.sessions.lease import LeaseTable
-from kvorum_server.kv.versions.group_view import REVISION_BUMP_DEFAULT
 from kvorum_server.offline.loading import RestoreError
 from kvorum_server.offline.restore import (
     STAGING_SUFFIX,
@@ -36,10 +36,10 @@ from tests.unit.server.offline.restore_setup import (
     ITEMS,
     _with_prefix,
     bootstrap_record,
-    command,
     file_of,
     ignore_progress,
     opened,
+    request,
     restore_options,
 )
 
@@ -314,11 +314,13 @@ def test_invalid_leases_are_rejected(
 # --- The subcommand ---
 
 
-@pytest.mark.parametrize(("more", "replicas"), [((), 5), (("--partitions=2", "--accept-loss"), 3)])
+@pytest.mark.parametrize(
+    ("more", "replicas"), [({}, 5), ({"partitions": 2, "accepts_loss": True}, 3)]
+)
 def test_default_replicas_are_those_of_a_new_cluster(tmp_path, more, replicas) -> None:
     file_of(tmp_path / "a.kvb")
     five = f"{CLUSTER},n4=127.0.0.1:7504,n5=127.0.0.1:7505"
-    assert main(command(tmp_path, "--initial-cluster", five, *more)) == 0
+    assert main(request(tmp_path, target={"initial_cluster": five}, **more)) == 0
     assert bootstrap_record(tmp_path / "n1").replicas == replicas
 
 
@@ -327,7 +329,7 @@ def test_subcommand_prints_progress_and_result_as_json(
 ) -> None:
     large = [item._replace(value=b"v" * 1_000_000) for item in ITEMS]
     file_of(tmp_path / "a.kvb", large)
-    assert main(command(tmp_path, "--revision-bump", "100")) == 0
+    assert main(request(tmp_path, revision_bump=100)) == 0
     *progress, last = map(json.loads, capsys.readouterr().out.splitlines())
     assert progress
     assert all({"items", "read_bytes"} == set(line) for line in progress)
@@ -338,19 +340,17 @@ def test_subcommand_prints_progress_and_result_as_json(
 @pytest.mark.parametrize(
     ("more", "code", "report"),
     [
-        ((), 1, "a.kvb is not a kvorum backup"),
-        (("--revision-bump", "0"), 2, "must be a number from 1"),
-        (("--name", "n9"), 2, "--name 'n9' is not listed in --initial-cluster"),
-        (("--initial-cluster", "n1"), 2, "must be name=host:port"),
-        (("--replicas", "4"), 2, "initial_cluster names 3 nodes"),
-        (("--tempo", "4"), 2, "unrecognized arguments: --tempo"),
-        (("--data", f"{__file__}/x"), 1, f"{__file__}/x"),
+        ({}, 1, "a.kvb is not a kvorum backup"),
+        ({"name": "n9"}, 2, "--name 'n9' is not listed in --initial-cluster"),
+        ({"target": {"initial_cluster": "n1"}}, 2, "must be name=host:port"),
+        ({"replicas": 4}, 2, "initial_cluster names 3 nodes"),
+        ({"target": {"data": f"{__file__}/x"}}, 1, f"{__file__}/x"),
     ],
 )
 def test_invalid_input_gives_one_line_error(
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
-    more: tuple[str, ...],
+    more: dict,
     code: int,
     report: str,
 ) -> None:
@@ -358,16 +358,17 @@ def test_invalid_input_gives_one_line_error(
         (tmp_path / "a.kvb").write_text("hello")
     else:
         file_of(tmp_path / "a.kvb")
-    assert offline.run("restore", command(tmp_path, *more)) == code
+    assert offline.run("restore", request(tmp_path, **more)) == code
     captured = capsys.readouterr()
     assert captured.err.count("\n") == 1
     assert report in captured.err
     assert leftover_files(tmp_path) == []
 
 
-def test_options_that_are_missing_are_named(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="--token"):
-        main([*command(tmp_path)[:-4], "--revision-min=1"])
+@pytest.mark.parametrize("arguments", [[], ["--help"], ["a.kvb", "--data", "new"], ["12"]])
+def test_subcommand_without_a_request_names_the_cli(arguments: list[str]) -> None:
+    with pytest.raises(ConfigError, match="run 'kvorum backup restore'"):
+        main(arguments)
 
 
 @pytest.mark.parametrize(("with_users", "owners"), [(True, {2: {5}}), (False, {})])
@@ -376,7 +377,7 @@ def test_restored_leases_keep_only_owners_that_the_cluster_knows(
 ) -> None:
     leases = [BackupLease(5, 2000, False, False, 2), BackupLease(6, 2000, False, False, 3)]
     file_of(tmp_path / "a.kvb", level=5, leases=leases, users=BackupUsers(last_number=2))
-    restore(restore_options(tmp_path, with_users=with_users), ignore_progress)
+    restore(restore_options(tmp_path, without_users=not with_users), ignore_progress)
     with contextlib.closing(RocksEngine(tmp_path / "n1" / "state", Config())) as engine:
         (space,) = engine.spaces()
         table = LeaseTable(space, Overlay(engine), Config())

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvorum_proto.files.restore_request import RestoreOptions, RestoreTarget, encode_request
 from kvorum_server import offline
 from kvorum_server.config.options import Config
 from kvorum_server.node.restored_start import complete_restore
@@ -21,11 +22,14 @@ def run(tmp_path, monkeypatch, capsys):
     file_of(tmp_path / "a.kvb")
 
     def run_tool(tool, *flags, **variables):
-        source = ["a.kvb", "--revision-min=1"] if tool == "restore" else []
+        if tool == "restore":
+            pairs = (flag.removeprefix("--").split("=", 1) for flag in flags)
+            target = RestoreTarget(**{name.replace("-", "_"): value for name, value in pairs})
+            flags = [encode_request("a.kvb", target, RestoreOptions(revision_min=1))]
         with monkeypatch.context() as patch:
             for name, value in variables.items():
                 patch.setenv(f"KVORUM_{name}", str(value))
-            code = offline.run(tool, [*source, *flags])
+            code = offline.run(tool, flags)
         error = capsys.readouterr().err
         assert code == (2 if error else 0), error
         return error
