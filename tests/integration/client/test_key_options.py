@@ -47,6 +47,15 @@ async def test_compare_and_set_sets_keeps_and_removes_the_ttl(kv):
         await kv.compare_and_set("a", "7", expected="6", keep_ttl=True, ttl=5)
 
 
+async def test_typed_compare_and_set_sets_keeps_and_removes_the_ttl(kv):
+    texts = kv.typed(TEXT)
+    await texts.compare_and_set("a", "1", expected=None, ttl=HOUR)
+    await texts.compare_and_set("a", "2", expected=await texts.get("a"), keep_ttl=True)
+    assert await ttl_of(kv, "a") == 3600
+    await texts.compare_and_set("a", "3", expected=await texts.get("a"), keep_ttl=False)
+    assert await ttl_of(kv, "a") is None
+
+
 @pytest.mark.parametrize("by_value", [False, True])
 async def test_compare_and_set_of_an_expiring_key_requires_a_choice(kv, by_value):
     await kv.put("seat", "held", ttl=HOUR)

@@ -139,6 +139,32 @@ def test_scan_that_loses_its_reservation_reads_whole_transactions(monkeypatch):
     assert next(numbers) > 30, "too few scans needed a reservation"
 
 
+def test_scan_whose_history_is_compacted_before_its_check_reads_whole_transactions(monkeypatch):
+    is_whole = cuts._is_whole
+
+    async def program(kv):
+        async def compact_and_check(timeline, floor, cut):
+            for group, revision in cut.revisions.items():
+                if revision > floor[group]:
+                    await kv.compact(revision, group=group)
+            return await is_whole(timeline, floor, cut)
+
+        async def work(seed):
+            chance = random.Random(seed)
+            while True:
+                await pay(kv, chance)
+
+        monkeypatch.setattr(cuts, "_is_whole", compact_and_check)
+        workers = [asyncio.create_task(work(seed)) for seed in range(6)]
+        for _ in range(30):
+            assert sum([int(item.value) async for item in kv.scan(prefix="bank/")]) == 0
+        for worker in workers:
+            worker.cancel()
+        await asyncio.wait(workers)
+
+    run_client(program)
+
+
 def test_scan_and_count_download_no_value_under_their_reservation(monkeypatch):
     acquire, release, start_page = Reservation.acquire, Reservation.release, cuts.start_page
     is_reserved, reserved_reads = False, []

@@ -9,6 +9,8 @@ import random
 import pytest
 
 from kvorum import ClusterFrozen, InvalidRequest, KvorumError, Unavailable
+from kvorum._cluster.freeze import _raise_epoch
+from kvorum._core.routing import CATALOG_GROUP
 from kvorum_proto.wire.backup_file import BackupError, BackupReader, ItemsBlock, verify_backup
 from tests.archive_model.site import Site
 
@@ -137,6 +139,24 @@ def test_resume_during_the_copy_leaves_no_valid_file():
         file = io.BytesIO()
         with pytest.raises(InvalidRequest, match="not final"):
             await kv.backup(file, final=True, progress=lambda *_: kv.resume_writes())
+        with pytest.raises(BackupError):
+            verify_backup(io.BytesIO(file.getvalue()), "test")
+
+    Site(1, partitions=3).run(main)
+
+
+@pytest.mark.parametrize("group", [CATALOG_GROUP, 1, 3])
+def test_resume_that_reaches_only_one_group_leaves_no_valid_file(group):
+    async def main(kv):
+        async def resume_group(*_):
+            (state,) = await _raise_epoch(kv._caller, [group], 0, 10)
+            epoch = state.previous_epoch
+            await _raise_epoch(kv._caller, [group], epoch + epoch % 2, 10)
+
+        await kv.put("key", "")
+        file = io.BytesIO()
+        with pytest.raises(InvalidRequest, match="not final"):
+            await kv.backup(file, final=True, progress=resume_group)
         with pytest.raises(BackupError):
             verify_backup(io.BytesIO(file.getvalue()), "test")
 

@@ -111,6 +111,27 @@ def test_write_applies_only_while_held(is_near):
 
 
 @BOTH
+@pytest.mark.parametrize("lost", range(3))
+@pytest.mark.parametrize("is_explicit", [True, False], ids=["holding", "enclosing"])
+def test_each_of_several_locks_in_one_partition_fences(is_near, lost, is_explicit):
+    async def program(kv):
+        key = await key_for(kv, is_near)
+        locks = [kv.lock(f"{{l}}{number}", ttl=30 + number) for number in range(3)]
+        for lock in locks:
+            await lock.acquire()
+        await break_lock(kv, locks[lost])
+        scope = unfenced() if is_explicit else contextlib.nullcontext()
+        with scope, pytest.raises(LockLost, match="nothing was written"):
+            await kv.put(key, "1", holding=locks if is_explicit else None)
+        assert await kv.get(key) is None
+        assert [lock.lost.is_set() for lock in locks] == [number == lost for number in range(3)]
+        for lock in locks:
+            await lock.release()
+
+    run_client(program)
+
+
+@BOTH
 def test_results_equal_those_of_plain_writes(is_near):
     async def program(kv):
         key = await key_for(kv, is_near)
