@@ -17,16 +17,6 @@ INSTALLED     := $(VENV)/.installed
 COMPILED      := $(VENV)/compiled
 BUILT         := $(COMPILED)/.built
 PROTOC        := $(BIN)/python -m grpc_tools.protoc -Iproto
-OLDEST_VENV   := .venv-oldest
-OLDEST_READY  := $(OLDEST_VENV)/.installed
-NEWEST_VENV   := .venv-newest
-NEWEST_READY  := $(NEWEST_VENV)/.installed
-BENCH_VENV    := .venv-bench
-BENCH_READY   := $(BENCH_VENV)/.installed
-WHEELS_VENV   := .venv-wheels
-WHEELS_READY  := $(WHEELS_VENV)/.installed
-DOCS_VENV     := .venv-docs
-DOCS_READY    := $(DOCS_VENV)/.installed
 APP_SERVERS   := build/app-servers
 ETCD_CLIENTS  := build/etcd-clients
 SOURCES       := $(shell find client server cli proto -name '*.py')
@@ -38,29 +28,6 @@ PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
 PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 # PYTHONPATH also reaches the processes that the tests start.
 ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
-FLOOD_TESTS   := tests/integration/capacity/test_grpc_bounds.py
-SCENARIOS     := tests/simulator/scenarios
-CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/unit/client tests/scripts tests/contract
-PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/power_loss tests/deploy tests/soak tests/unit docs/examples
-# `make test` collects only these paths, which cover each main mechanism, and omits the tests marked slow.
-# CI collects all paths, so a new file needs no entry here.
-QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
-  $(addprefix tests/unit/server/,consensus discovery kv placement \
-    multigroup/test_replica_manager.py storage/test_snapshot_install.py storage/test_wal.py) \
-  $(addprefix tests/integration/,cli/test_cli.py client/test_client.py \
-    cluster/test_discovery.py cluster/test_faults.py cluster/test_smoke.py \
-    coordination/test_counters.py coordination/locks/test_elections.py coordination/locks/test_exclusion.py \
-    coordination/queues/test_delivery.py recovery/test_backup.py recovery/test_repair.py \
-    security/test_tls.py)
-# The tests of the client library, the CLI and the pytest plugin for Python 3.15. Several depend on the
-# internals of asyncio or multiprocessing. Tests that run a node in their own process are excluded.
-NEWEST_TESTS  := tests/unit/client tests/unit/proto --ignore=tests/unit/client/test_observability.py \
-  $(addprefix tests/integration/,cli/test_cli.py client/test_client.py coordination/test_counters.py \
-    coordination/test_transaction_blocks.py coordination/test_transaction_threads.py \
-    coordination/queues/test_delivery.py client/test_child_processes.py) \
-  tests/integration/manual/test_tutorial.py::test_tutorial_tests_pass_without_a_cluster \
-  $(addprefix tests/integration/coordination/locks/test_,admission.py blocks.py contexts.py decorators.py \
-    elections.py exclusion.py generators.py rejected_uses.py tokens.py)
 
 CORES     := $(shell getconf _NPROCESSORS_ONLN)
 WORKERS   ?= $(shell echo $$((2 * $(CORES))))
@@ -123,42 +90,37 @@ $(INSTALLED): $(SERVER) | $(COMPILER)
 
 # Installs a compiled kvorum with the oldest version of each dependency that pyproject.toml allows. The
 # compiler and the test tools are current.
-$(OLDEST_READY): $(BUILT) $(SOURCES)
-	@$(BIN)/python -m venv --clear $(OLDEST_VENV)
-	@$(OLDEST_VENV)/bin/python -c 'import tomllib; project = tomllib.load(open("pyproject.toml", "rb")); \
+.venv-oldest/.installed: $(BUILT) $(SOURCES)
+	@$(BIN)/python -m venv --clear $(@D)
+	@$(@D)/bin/python -c 'import tomllib; project = tomllib.load(open("pyproject.toml", "rb")); \
 	  needs = project["project"]; print(*project["build-system"]["requires"], *needs["dependencies"], \
-	  *needs["optional-dependencies"]["server"], sep="\n")' | sed 's/>=/==/' > $(OLDEST_VENV)/oldest.txt
+	  *needs["optional-dependencies"]["server"], sep="\n")' | sed 's/>=/==/' > $(@D)/oldest.txt
 	@grep -E '^(hypothesis|pytest|pytest-asyncio|pytest-timeout|mypy|setuptools|types-protobuf)==' \
-	  requirements/dev.txt >> $(OLDEST_VENV)/oldest.txt
-	@$(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-compile -r $(OLDEST_VENV)/oldest.txt
-	@KVORUM_COMPILE=0 $(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-deps --no-build-isolation --force-reinstall .
-	@cp -R $(COMPILED)/* $(OLDEST_VENV)/lib/python$(PYTHON_VERSION)/site-packages
-	@$(OLDEST_VENV)/bin/python -m pip uninstall --quiet --yes mypy librt
-	@$(OLDEST_VENV)/bin/python -c 'from kvorum_server.compilation import is_compiled; assert is_compiled()'
+	  requirements/dev.txt >> $(@D)/oldest.txt
+	@$(@D)/bin/python $(PIP_INSTALL) --no-compile -r $(@D)/oldest.txt
+	@KVORUM_COMPILE=0 $(@D)/bin/python $(PIP_INSTALL) --no-deps --no-build-isolation --force-reinstall .
+	@cp -R $(COMPILED)/* $(@D)/lib/python$(PYTHON_VERSION)/site-packages
+	@$(@D)/bin/python -m pip uninstall --quiet --yes mypy librt
+	@$(@D)/bin/python -c 'from kvorum_server.compilation import is_compiled; assert is_compiled()'
 	@touch $@
 
-$(NEWEST_READY): pyproject.toml requirements/dev.txt
-	@$(NEWEST_PYTHON) -m venv --clear $(NEWEST_VENV)
-	@grep -v '^rocksdict==' requirements/dev.txt > $(NEWEST_VENV)/requirements.txt
-	@KVORUM_COMPILE=0 $(NEWEST_VENV)/bin/python $(PIP_INSTALL) --no-compile -r $(NEWEST_VENV)/requirements.txt --editable .
+.venv-newest/.installed: pyproject.toml requirements/dev.txt
+	@$(NEWEST_PYTHON) -m venv --clear $(@D)
+	@grep -v '^rocksdict==' requirements/dev.txt > $(@D)/requirements.txt
+	@KVORUM_COMPILE=0 $(@D)/bin/python $(PIP_INSTALL) --no-compile -r $(@D)/requirements.txt --editable .
 	@touch $@
 
 # Benchmarks run an installed wheel with a compiled core, unless KVORUM_COMPILE is 0.
-$(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
-	@$(call create_venv,$(BENCH_VENV))
-	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) -r requirements/dev.txt -r requirements/bench.txt
-	@echo "Installing kvorum into $(BENCH_VENV); compiling takes a few minutes ..."
-	@KVORUM_COMPILE=$(or $(KVORUM_COMPILE),required) $(BENCH_VENV)/bin/python $(PIP_INSTALL) --force-reinstall --no-deps .
+.venv-bench/.installed: requirements/bench.txt requirements/dev.txt pyproject.toml tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
+	@$(call create_venv,$(@D))
+	@$(@D)/bin/python $(PIP_INSTALL) -r requirements/dev.txt -r requirements/bench.txt
+	@echo "Installing kvorum into $(@D); compiling takes a few minutes ..."
+	@KVORUM_COMPILE=$(or $(KVORUM_COMPILE),required) $(@D)/bin/python $(PIP_INSTALL) --force-reinstall --no-deps .
 	@touch $@
 
-$(WHEELS_READY): requirements/wheels.txt
-	@$(call create_venv,$(WHEELS_VENV))
-	@$(WHEELS_VENV)/bin/python $(PIP_INSTALL) -r requirements/wheels.txt
-	@touch $@
-
-$(DOCS_READY): requirements/docs.txt
-	@$(call create_venv,$(DOCS_VENV))
-	@$(DOCS_VENV)/bin/python $(PIP_INSTALL) --no-compile -r requirements/docs.txt
+.venv-wheels/.installed .venv-docs/.installed: .venv-%/.installed: requirements/%.txt
+	@$(call create_venv,$(@D))
+	@$(@D)/bin/python $(PIP_INSTALL) --no-compile -r $<
 	@touch $@
 
 # Patroni runs as an unprivileged user, who may be unable to read the interpreter of .venv.
@@ -191,28 +153,36 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 	@$(if $(core_is_current),,$(core_hint))
 	@$(if $(core_is_current),PYTHONPATH="$(CURDIR)/$(COMPILED)") $(BIN)/kvorum up $(if $(CONSENSUS),--consensus $(CONSENSUS)) $(ARGS)
 
-# The additional worker uses the CPU while another one waits for a cluster.
+# tests/tiers.py assigns the tests to tiers. The additional worker uses the CPU while another one waits.
 .PHONY: test
 test: $(INSTALLED) ## Run the quick tests of each main mechanism (ARGS="-k name", or other paths)
-	@$(PYTEST) --numprocesses $$(($(CORES) + 1)) -m "not slow" --override-ini testpaths="$(strip $(QUICK_TESTS) $(MORE_TESTS))" $(ARGS)
+	@$(PYTEST) --tier=quick --numprocesses $$(($(CORES) + 1)) $(ARGS)
 
 .PHONY: test-all
-test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)
+test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS=PATH)
 	@$(PYTEST) --numprocesses auto $(ARGS)
 
-# Mutants patch the server's modules, so they cannot use the faster compiled core.
-.PHONY: simulations
-simulations: $(INSTALLED) build ## Run the simulator's scenarios on the compiled core, then its mutants
-	@$(ON_COMPILED) --numprocesses auto -m slow $(SCENARIOS) $(ARGS)
-	@$(PYTEST) --numprocesses auto -m slow tests/simulator $(addprefix --ignore ,$(CORE_TESTS) $(SCENARIOS)) $(ARGS)
+# mypyc changes the semantics of some Python constructs.
+.PHONY: core
+core: $(INSTALLED) build ## Run the unit, script, contract and simulator tests on the compiled core
+	@$(ON_COMPILED) --tier=core --numprocesses auto $(ARGS)
+
+.PHONY: medium
+medium: $(INSTALLED) ## Run the other tests that are not slow, on the sources
+	@$(PYTEST) --tier=medium --numprocesses auto $(ARGS)
 
 # Most of these tests wait much of the time, so they get more workers than there are cores. The floods
 # saturate a node, and time out if other tests compete for the CPU.
 .PHONY: clusters
 clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
-	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) \
-	  $(addprefix --ignore ,$(CORE_TESTS) $(FLOOD_TESTS)) $(ARGS)
-	@$(BIN)/pytest -m slow $(FLOOD_TESTS) $(ARGS)
+	@$(ON_COMPILED) --tier=clusters --numprocesses $(WORKERS) $(ARGS)
+	@$(PYTEST) --tier=floods $(ARGS)
+
+# Mutants patch the server's modules, so they cannot use the faster compiled core.
+.PHONY: simulations
+simulations: $(INSTALLED) build ## Run the simulator's scenarios on the compiled core, then its mutants
+	@$(ON_COMPILED) --tier=scenarios --numprocesses auto $(ARGS)
+	@$(PYTEST) --tier=mutants --numprocesses auto $(ARGS)
 
 .PHONY: install
 install: $(INSTALLED) ## Install kvorum and the development tools into .venv
@@ -227,26 +197,16 @@ app-servers: $(APP_SERVERS)/.installed ## Install Django, gunicorn, uWSGI, Celer
 .PHONY: etcd-clients
 etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clients of etcd for tests/etcd
 
-# mypyc changes the semantics of some Python constructs.
-.PHONY: compiled
-compiled: $(INSTALLED) build ## Run the unit, script, contract and simulator tests on the compiled core
-	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" $(CORE_TESTS) $(ARGS)
-
-.PHONY: uncompiled
-uncompiled: $(INSTALLED) ## Run the tests that 'make compiled' omits, except the slow ones
-	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(addprefix --ignore=,$(CORE_TESTS)) $(ARGS)
-	@$(PYTEST) --numprocesses auto -m interpreted $$(grep -rl --include='*.py' mark.interpreted $(CORE_TESTS)) $(ARGS)
-
 .PHONY: oldest
-oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows
-	@$(OLDEST_VENV)/bin/pytest --override-ini pythonpath=. tests/integration/cli/test_cli.py \
-	  tests/integration/client/test_client.py tests/integration/cluster/test_compilation.py -k 'not up_'
+oldest: .venv-oldest/.installed ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows
+	@.venv-oldest/bin/pytest --override-ini pythonpath=. --tier=oldest -k 'not up_'
 
+# The ignored tests run a node in their own process.
 .PHONY: newest
-newest: $(INSTALLED) $(NEWEST_READY) ## Test the client library, the CLI and the plugin on NEWEST_PYTHON=python3.15, with nodes from .venv
+newest: $(INSTALLED) .venv-newest/.installed ## Test the client library, the CLI and the plugin on NEWEST_PYTHON=python3.15, with nodes from .venv
 	@$(BIN)/mypy --python-version 3.15 --enable-error-code deprecated
-	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" PATH="$(CURDIR)/$(BIN):$$PATH" $(NEWEST_VENV)/bin/pytest \
-	  --numprocesses auto --dist loadfile $(NEWEST_TESTS) $(ARGS)
+	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" PATH="$(CURDIR)/$(BIN):$$PATH" .venv-newest/bin/pytest \
+	  --tier=newest --ignore=tests/unit/client/test_observability.py --numprocesses auto --dist loadfile $(ARGS)
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing
@@ -263,8 +223,8 @@ fix: $(INSTALLED) ## Format the code, fix lint errors and regenerate the tables 
 	  tests/unit/project/test_monitoring_docs.py tests/unit/cli/test_cli_docs.py
 
 .PHONY: docs
-docs: $(DOCS_READY) ## Build the documentation into build/docs and validate its links and anchors
-	@$(DOCS_VENV)/bin/mkdocs build
+docs: .venv-docs/.installed ## Build the documentation into build/docs and validate its links and anchors
+	@.venv-docs/bin/mkdocs build
 
 .PHONY: proto
 proto: $(INSTALLED) ## Generate the protobuf modules from proto/kvorum_proto/*.proto
@@ -308,12 +268,12 @@ campaign: $(INSTALLED) ## Run 5,000 seeds on all cores, then every mutant (ARGS=
 	@$(BIN)/python -m tests.simulator.campaign $(ARGS)
 
 .PHONY: bench
-bench: $(BENCH_READY) ## Run the benchmarks, by default against etcd (ARGS="client" ...)
-	@$(BENCH_VENV)/bin/python -m bench $(ARGS)
+bench: .venv-bench/.installed ## Run the benchmarks, by default against etcd (ARGS="client" ...)
+	@.venv-bench/bin/python -m bench $(ARGS)
 
 .PHONY: wheels
-wheels: $(WHEELS_READY) ## Build a compiled wheel into dist/ and start a node from it
-	@$(WHEELS_VENV)/bin/python tools/build/build_wheels.py
+wheels: .venv-wheels/.installed ## Build a compiled wheel into dist/ and start a node from it
+	@.venv-wheels/bin/python tools/build/build_wheels.py
 
 .PHONY: lock
 lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.txt
@@ -327,6 +287,5 @@ lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.
 
 .PHONY: clean
 clean: ## Remove the virtual environments, caches and builds; keep the data of 'make up'
-	@rm -rf $(VENV) $(BENCH_VENV) $(OLDEST_VENV) $(NEWEST_VENV) $(WHEELS_VENV) $(DOCS_VENV) build dist \
-	  .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	@rm -rf $(VENV) .venv-* build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	@find client server cli proto tests -name __pycache__ -type d -exec rm -rf {} +

@@ -31,13 +31,15 @@ nav:
   - Guide:
       - guide/install.md
       - guide/tutorial.md
-      - guide/data-model.md
+      - guide/comparison.md
       - guide/client.md
+      - guide/data-model.md
       - guide/values.md
+      - guide/locks.md
+      - guide/queues.md
+      - guide/coordination.md
       - guide/transactions.md
       - guide/watches.md
-      - guide/coordination.md
-      - guide/queues.md
       - guide/testing.md
       - guide/django.md
       - guide/moving-keys.md
@@ -49,18 +51,17 @@ nav:
   - Operations:
       - operate/deploy.md
       - operate/kubernetes.md
+      - operate/sizing.md
       - operate/cluster.md
-      - operate/configuration.md
-      - operate/partitions.md
-      - operate/discovery.md
       - operate/security.md
       - operate/monitoring.md
       - operate/backup.md
-      - operate/repair.md
       - operate/upgrades.md
-      - operate/sizing.md
-      - operate/disk-space.md
       - operate/troubleshooting.md
+      - operate/repair.md
+      - operate/partitions.md
+      - operate/discovery.md
+      - operate/configuration.md
   - Reference:
       - Python SDK:
           - reference/sdk.md
@@ -75,14 +76,6 @@ nav:
           - reference/sdk/administration.md
       - reference/cli.md
       - reference/errors.md
-      - reference/client.md
-      - reference/transactions.md
-      - reference/locks.md
-      - reference/queues.md
-      - reference/recipes.md
-      - reference/undo.md
-      - reference/recovery.md
-      - reference/levels.md
       - reference/etcd.md
       - reference/wire.md
       - reference/storage.md

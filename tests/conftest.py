@@ -15,7 +15,6 @@ import gc
 import os
 import re
 import signal
-from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
@@ -29,23 +28,6 @@ from tests.chaos.topology import NAME_PREFIX
 from tests.kit.failure_logs import keep_logs
 
 SMALL_BYTES = 64 << 10
-
-SLOW_PATHS = (
-    "docs/examples/",
-    "tests/chaos/",
-    "tests/deploy/",
-    "tests/etcd/",
-    "tests/power_loss/",
-    "tests/simulator/mutants/",
-    "tests/simulator/scenarios/",
-    "tests/simulator/test_campaign.py",
-    "tests/simulator/test_cores.py",
-    "tests/simulator/test_state_damage.py",
-)
-"""The path prefixes of tests that are marked ``slow``.
-
-Integration tests are not listed here. They are marked if they start their own nodes.
-"""
 
 LONGEST_FILES = (
     "tests/simulator/mutants/test_mutants.py",
@@ -73,9 +55,6 @@ LONGEST_FILES = (
 
 SPLIT_FILES = ("tests/integration/upgrades/test_rolling_upgrade.py",)
 """The files whose tests may run on different workers."""
-
-ROTATION_SHARES = 32
-"""If the variable ROTATION_COMMIT is a commit hash, it selects one share of the rotated cases."""
 
 STARTED_AT = pytest.StashKey[float]()
 
@@ -123,18 +102,8 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the tests of the slow tier, unless they are `essential`.
-
-    Also select a share of the rotated cases, and move the longest files to the front.
-    """
-    if commit := os.environ.get("ROTATION_COMMIT"):
-        omitted = list(_rotated(items))
-        del omitted[int(commit, 16) % ROTATION_SHARES :: ROTATION_SHARES]
-        config.hook.pytest_deselected(items=omitted)
-        items[:] = [item for item in items if item not in omitted]
+    """Move the longest files to the front."""
     for item in items:
-        if _is_slow(item) and not item.get_closest_marker("essential"):
-            item.add_marker(pytest.mark.slow)
         if config.getoption("timeout") == 0:  # markers would override the option
             item.add_marker(pytest.mark.timeout(0), append=False)
     ranks = {path: rank for rank, path in enumerate(LONGEST_FILES)}
@@ -153,24 +122,6 @@ def pytest_runtest_makereport(
         target = item.config.rootpath / "build/test-logs" / re.sub(r"\W+", "-", item.nodeid)[-200:]
         report.sections += keep_logs(item.config._tmp_path_factory.getbasetemp(), since, target)
     return report
-
-
-def _rotated(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """Yield the cases that are marked ``rotated``, except the first ``after`` of each test."""
-    cases = Counter[str]()
-    for item in items:
-        if marker := item.get_closest_marker("rotated"):
-            test = item.nodeid.partition("[")[0]
-            cases[test] += 1
-            if cases[test] > marker.kwargs.get("after", 0):
-                yield item
-
-
-def _is_slow(item: pytest.Item) -> bool:
-    path = item.path.relative_to(item.config.rootpath).as_posix()
-    if path.startswith("tests/integration/"):
-        return "shared_cluster" not in getattr(item, "fixturenames", ())
-    return path.startswith(SLOW_PATHS)
 
 
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -12,10 +12,10 @@ import pytest
 
 from kvorum import AsyncClient
 from tests.integration.support.released import RELEASES, Release, installed
+from tests.kit.cases import rotated_after
 from tests.kit.cluster import Cluster, NodeProcess, reusable_cluster
 from tests.kit.fork_server import ForkServer
 from tests.kit.shell import Shell
-from tests.kit.tiers import rotated_after
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -5,7 +5,7 @@ validates the transaction's reads, and locks the keys that were read or will be 
 
 Then the client asks the primary to commit. The primary validates its reads and applies its writes
 in one step, which is the commit point. Any failure before the client sends that request aborts the
-transaction. After that, only the primary knows the outcome. See `docs/reference/transactions.md`.
+transaction. After that, only the primary knows the outcome. See `docs/guide/transactions.md`.
 """
 
 import enum

@@ -12,7 +12,7 @@ from the client, that group aborts the transaction. A group that has already pre
 the other groups instead, and they finish the transaction together.
 
 `ThreePhaseCoordinator` has the same interface as the two-phase `Coordinator`. See also
-`docs/reference/transactions.md`.
+`docs/guide/transactions.md`.
 """
 
 import enum

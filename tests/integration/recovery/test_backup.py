@@ -39,6 +39,7 @@ from kvorum_proto.wire.backup_file import (
     verify_backup,
 )
 from tests.integration.support.cli import up
+from tests.kit.cases import slow_after
 from tests.kit.cluster import (
     UNREACHABLE,
     Cluster,
@@ -47,7 +48,6 @@ from tests.kit.cluster import (
     reusable_cluster,
     running_cluster,
 )
-from tests.kit.tiers import slow_after
 
 REVISION_BUMP = 1_000_000_000
 

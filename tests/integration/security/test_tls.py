@@ -13,9 +13,9 @@ from tests.integration.support.certificates import flags, security
 from tests.integration.support.discovery import discovering, wait_for_log_line
 from tests.integration.support.history import History
 from tests.integration.support.load import load
+from tests.kit.cases import slow_after
 from tests.kit.certificates import Authority
 from tests.kit.cluster import Cluster, NodeProcess, eventually, free_ports
-from tests.kit.tiers import slow_after
 
 
 @pytest.mark.parametrize("transport", slow_after(1, get_args(Transport)))

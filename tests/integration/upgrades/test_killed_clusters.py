@@ -12,9 +12,9 @@ from kvorum_proto.levels import OLDEST_LEVEL
 from tests.integration.support.released import RELEASES, check_replicas_agree
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_killed_clusters import acknowledged_items, new_cluster
+from tests.kit.cases import rotated_after
 from tests.kit.cluster import eventually, run_program
 from tests.kit.fork_server import SERVER
-from tests.kit.tiers import rotated_after
 
 NEWEST_OF_LEVEL = {release.level: release.version for release in RELEASES}
 NAMES = [*NEWEST_OF_LEVEL.values(), "0.9.0-level-8"]

@@ -15,8 +15,8 @@ from tests.integration.support.released import (
     stop_all_and_upgrade,
     stop_for_upgrade,
 )
+from tests.kit.cases import rotated_after
 from tests.kit.cluster import Cluster, Program, eventually
-from tests.kit.tiers import rotated_after
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -9,9 +9,9 @@ from tests.integration.support.archive import Site, following, now_us
 from tests.integration.support.released import RELEASES, raise_level, rotated_by_level
 from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_released_data import MONTH_SECONDS, contents
+from tests.kit.cases import rotated_after
 from tests.kit.cluster import Cluster, run_program
 from tests.kit.fork_server import KVORUM
-from tests.kit.tiers import rotated_after
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from kvorum import DeadlineExceeded, LockLost, Put, Unavailable, UnknownOutcome
 from kvorum_server.config.options import Config
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.discovery.members import view_of
-from tests.kit.tiers import rotated_after
+from tests.kit.cases import rotated_after
 from tests.simulator.clients.process import ProcessClient
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, quiet_cluster, run_processes
 from tests.simulator.world.scheduler import MILLISECOND, SECOND

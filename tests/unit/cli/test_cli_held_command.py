@@ -17,7 +17,7 @@ import pytest
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded import launcher, watchdog
 from kvorum_cli.guarded.held_command import CHILDREN_SECONDS, Schedule, find_program
-from tests.kit.tiers import slow_after
+from tests.kit.cases import slow_after
 
 TIMEOUT_SECONDS = 30.0
 LONG = "1000"

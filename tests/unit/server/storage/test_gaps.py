@@ -10,7 +10,7 @@ from kvorum_server.storage.cursor import TOMBSTONES_MAX
 from kvorum_server.storage.gaps import GAPS_MAX, Gaps
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import Table, table_end, table_prefix
-from tests.kit.tiers import slow_after
+from tests.kit.cases import slow_after
 
 START, END = table_prefix(1, Table.CURRENT), table_end(1, Table.CURRENT)
 

@@ -26,8 +26,8 @@ from kvorum_server.types import (
     SnapshotMeta,
     SnapshotResponse,
 )
+from tests.kit.cases import slow_after
 from tests.kit.memory_engine import MemoryEngine
-from tests.kit.tiers import slow_after
 from tests.unit.server.multigroup.manager_setup import GROUP, Machine, Sent, Trio, put, trio
 
 WINDOW = 2

@@ -29,7 +29,7 @@ from kvorum_server.storage.record import (
 from kvorum_server.storage.segment import encode_write, segment_name
 from kvorum_server.storage.wal import REWRITE_DIVISOR, SPARE_SEGMENTS, Recovered, WriteAheadLog
 from kvorum_server.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
-from tests.kit.tiers import slow_after
+from tests.kit.cases import slow_after
 from tests.simulator.checks.log_history import LogHistory
 from tests.simulator.world.disk import SimulatedDisk
 from tests.unit.server.storage.wal_setup import (

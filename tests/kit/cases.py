@@ -1,4 +1,4 @@
-"""Move some cases of a parametrized test to the slow tier, or let CI rotate them."""
+"""Mark some cases of a parametrized test as slow, or let CI rotate them."""
 
 from collections.abc import Iterable
 
