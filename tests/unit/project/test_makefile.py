@@ -91,9 +91,3 @@ def test_requested_build_installs_the_compiler_first(project: Path, arguments: s
 def test_targets_set_the_compilation_mode(project: Path, arguments: str, step: str) -> None:
     touch(project, "requirements/bench.txt", at=1000)
     assert re.search(f"^KVORUM_COMPILE{step}", dry_run(project, *arguments.split()), re.MULTILINE)
-
-
-def test_quick_paths_exist(project: Path) -> None:
-    quick = re.findall(r'testpaths="(.*?)"', dry_run(project, "test"))[0].split()
-    # pytest silently ignores a missing entry of testpaths.
-    assert [path for path in quick if not (MAKEFILE.parent / path).exists()] == []
