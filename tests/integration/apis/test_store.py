@@ -28,6 +28,7 @@ from tests.kit.cluster import (
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs/guide/other-languages.md").read_text(encoding="utf-8")
+NODE_JS_EXAMPLE = (ROOT / "docs/examples/store.js").read_text(encoding="utf-8")
 COMMAND = re.compile(r"\$ (grpcurl -plaintext .*)\n([^$`]*)")
 
 
@@ -58,7 +59,7 @@ async def test_grpcurl_commands_match_the_docs(tmp_path: Path) -> None:
 
 
 async def test_the_example_for_node_js_runs(tmp_path: Path) -> None:
-    (script,) = re.findall(r"^```js\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+    script = NODE_JS_EXAMPLE
     async with new_cluster(tmp_path) as cluster:
         for number, node in enumerate(cluster.nodes):
             script = script.replace(f"127.0.0.1:{7400 + number}", node.address)
@@ -70,7 +71,7 @@ async def test_the_example_for_node_js_runs(tmp_path: Path) -> None:
 async def test_node_js_retry_loop_remembers_an_unknown_outcome(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    (script,) = re.findall(r"^```js\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+    script = NODE_JS_EXAMPLE
     # The second to last attempt goes to a closed port; a node rejects the last one.
     script = script.replace("127.0.0.1:7402", f"127.0.0.1:{free_ports(1)[0]}")
     script = script.replace("127.0.0.1:7401", cluster.nodes[0].address)
