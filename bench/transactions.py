@@ -19,7 +19,8 @@ from statistics import fmean, median, quantiles
 
 from bench.systems import KvorumSystem
 from kvorum import AsyncClient
-from kvorum._transactions.transactions import Protocol, Transaction
+from kvorum._transactions.commit import Protocol
+from kvorum._transactions.transactions import Transaction
 from tests.kit.cpu_time import cpu_seconds
 
 CLIENTS = 16

@@ -4,7 +4,7 @@ import functools
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from typing import Literal, cast
+from typing import Any, Literal, cast
 
 from kvorum._blocking import Blocking, blocking
 from kvorum._core.results import RECOVERED, TRANSACTIONS
@@ -17,6 +17,7 @@ from kvorum._interrupts import is_interrupt
 from kvorum._kv.fences.fence import Holding
 from kvorum._kv.fences.fencing import Fencing, fencing_of
 from kvorum._kv.key_value import KeyValue
+from kvorum._transactions.commit import RETRIED, Protocol
 from kvorum._transactions.coordinator import (
     identity_of,
     joined,
@@ -24,7 +25,7 @@ from kvorum._transactions.coordinator import (
 )
 from kvorum._transactions.early_locks import early_locks
 from kvorum._transactions.retries import Retries
-from kvorum._transactions.transactions import RETRIED, BlockingTransaction, Protocol, Transaction
+from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._types import Duration
 from kvorum._types.coordination import TransactionInfo
 from kvorum_proto.command_pb2 import (
@@ -188,7 +189,7 @@ class TransactionMethods(KeyValue):
                     if read_failures < READ_FAILURES_MAX or retries.ticket:
                         async with t:
                             return await function(t)
-                    async with early_locks(caller, attempted, t._timeout) as release, t:
+                    async with early_locks(caller, attempted, t._commit.timeout) as release, t:
                         result = await function(t)
                         if t._parts.has_writes:
                             # The locks have their own transaction id, and would block the commit.
@@ -198,7 +199,7 @@ class TransactionMethods(KeyValue):
                     if error.__context__ is not None and is_interrupt(error):
                         raise  # the function's cleanup after an interrupt has failed
                     last_error = error
-                    attempted = t._attempted
+                    attempted = t._commit.attempted
                     if attempted and not t._parts.has_writes:
                         read_failures += 1
                     else:
@@ -285,6 +286,21 @@ class TransactionMethods(KeyValue):
 _run_transaction = blocking(TransactionMethods.run_transaction)
 
 
+def with_twin[ItemT, ValueT, T](
+    client: Blocking[Any], function: Callable[[BlockingTransaction[ItemT, ValueT]], T]
+) -> Callable[[Transaction[ItemT, ValueT]], Awaitable[T]]:
+    """Adapt the synchronous `function` of a blocking `client` to the async `run_transaction`."""
+
+    def call(t: Transaction[ItemT, ValueT]) -> T:
+        retries = t._commit.retries
+        assert retries is not None
+        with retries.running_function():  # this thread has its own context
+            return function(BlockingTransaction(t, client._local()._thread))
+
+    # `_blocking` runs the function in the caller's thread and makes it awaitable.
+    return cast("Callable[[Transaction[ItemT, ValueT]], Awaitable[T]]", call)
+
+
 def blocking_run_transaction[T](
     self: Blocking[TransactionMethods],
     function: Callable[[BlockingTransaction], T],
@@ -294,16 +310,9 @@ def blocking_run_transaction[T](
     holding: Holding = None,
     timeout: Duration | None = None,
 ) -> T:
-    def with_twin(t: Transaction) -> T:
-        assert t._retries is not None
-        with t._retries.running_function():  # this thread has its own context
-            return function(BlockingTransaction(t, self._local()._thread))
-
-    # `_blocking` runs the function in the caller's thread and makes it awaitable.
-    awaitable = cast("Callable[[Transaction], Awaitable[T]]", with_twin)
     return _run_transaction(
         self,
-        awaitable,
+        with_twin(self, function),
         protocol=protocol,
         attempts_max=attempts_max,
         holding=holding,

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial, update_wrapper
-from typing import Any, Literal, SupportsIndex, cast
+from typing import Any, Literal, SupportsIndex
 
 from kvorum._blocking import Blocking, blocking, entering, factory, iterating, plain
 from kvorum._core.scan import Paged
@@ -18,8 +18,9 @@ from kvorum._recipes.methods import RecipeMethods
 from kvorum._recipes.optimistic import ATTEMPTS_MAX
 from kvorum._recipes.view import BlockingView, View
 from kvorum._transactions import methods
+from kvorum._transactions.commit import Protocol
 from kvorum._transactions.methods import TransactionMethods
-from kvorum._transactions.transactions import BlockingTransaction, Protocol, Transaction
+from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._typed.aliases import (
     BlockingTypedTransaction,
     TypedSnapshot,
@@ -469,15 +470,9 @@ class BlockingTypedClient[T](Blocking[TypedClient[T]]):
         timeout: Duration | None = None,
     ) -> R:
         """Run the synchronous `function` in a transaction, and retry it after conflicts."""
-
-        def with_twin(t: TypedTransaction[T]) -> R:
-            return function(BlockingTransaction(t, self._local()._thread))
-
-        # `_blocking` runs the function in the caller's thread and makes it awaitable.
-        awaitable = cast("Callable[[TypedTransaction[T]], Awaitable[R]]", with_twin)
         return _run_transaction(
             self,
-            awaitable,
+            methods.with_twin(self, function),
             protocol=protocol,
             attempts_max=attempts_max,
             holding=holding,

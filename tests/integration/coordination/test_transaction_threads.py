@@ -9,16 +9,24 @@ from itertools import count
 
 import pytest
 
-from kvorum import Client, ClientClosed, InvalidRequest, UnknownOutcome
+from kvorum import JSON, Client, ClientClosed, InvalidRequest, UnknownOutcome
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.leases.lease_keeper import wait_for_key_deletion
 from kvorum._kv.leases.revocations import Revocations
+from kvorum._kv.ranges.reservation import make_way
 from kvorum._transactions.appends import until_appended
 from kvorum._transactions.round import send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from tests.unit.client.interrupts import each_interrupt
 
 THREADS = 4
+
+
+def test_plain_read_in_the_calling_thread_can_release_the_reservation(cluster):
+    with Client(cluster.endpoints) as kv:
+        for client in (kv, kv.typed(JSON)):
+            assert client.run_transaction(lambda _: make_way.get()) is not None
+    assert make_way.get() is None
 
 
 def test_commit_during_writes_of_threads_includes_every_accepted_write(cluster, request):

@@ -10,7 +10,7 @@ import pytest
 
 from kvorum._io.caller import Caller
 from kvorum._operations import FIRST_KEY
-from kvorum._transactions.transactions import Transaction
+from kvorum._transactions.commit import Commit
 from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import (
     ABORTED,
@@ -107,12 +107,10 @@ def report_deleted_record_as_aborted(patch: pytest.MonkeyPatch) -> None:
 def skip_read_only_validation(patch: pytest.MonkeyPatch) -> None:
     """A read-only transaction does not validate that its reads form a consistent snapshot."""
 
-    async def validate(
-        self: Transaction, parts: dict[int, TransactionPart], deadline: float
-    ) -> None:
+    async def validate(self: Commit, parts: dict[int, TransactionPart], deadline: float) -> None:
         """Do nothing, instead of validating the transaction's reads. This is the injected bug."""
 
-    patch.setattr(Transaction, "_validate", validate)
+    patch.setattr(Commit, "_validate", validate)
 
 
 def start_watch_ignoring_locks(patch: pytest.MonkeyPatch) -> None:

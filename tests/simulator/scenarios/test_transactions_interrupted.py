@@ -11,7 +11,8 @@ from dataclasses import replace
 import pytest
 
 from kvorum import AsyncClient, KvorumError, LimitExceeded, UnknownOutcome
-from kvorum._transactions.transactions import Protocol, Transaction
+from kvorum._transactions.commit import Protocol
+from kvorum._transactions.transactions import Transaction
 from kvorum_server.config.options import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.cancellation import cancel_everywhere

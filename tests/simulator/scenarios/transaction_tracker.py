@@ -19,7 +19,8 @@ from typing import Literal, get_args
 
 from kvorum._client import AsyncClient
 from kvorum._errors import InvalidRequest, KvorumError, UnknownOutcome
-from kvorum._transactions.transactions import Protocol, Transaction
+from kvorum._transactions.commit import Protocol
+from kvorum._transactions.transactions import Transaction
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.linearizability import NEVER
 from tests.simulator.clients.process import Process

@@ -14,7 +14,7 @@ async def test_later_step_gets_remaining_timeout() -> None:
 
     async def read(t: Transaction) -> None:
         await asyncio.sleep(0.05)
-        left.append(t._timeout)
+        left.append(t._commit.timeout)
 
     async with AsyncClient(UNREACHABLE) as kv:
         await kv.run_transaction(read, timeout=1.0)
