@@ -46,8 +46,8 @@ class Span(NamedTuple):
 class BulkChange:
     """A change of ten or more keys, which the history lists as one entry.
 
-    It is a transaction, a range delete, or a series of one author's puts or deletes that are at
-    most 0.5 seconds apart.
+    It is a transaction, a range delete, or a series of changes that are at most 0.5 seconds apart.
+    A series has only expiries, or only one author's puts or deletes in one top-level folder.
 
     Returned by `AsyncClient.folded_history`; users do not construct it.
 
