@@ -39,13 +39,13 @@ def revisions_text(revisions: dict[int, int]) -> str:
 
 
 def partitioning_warnings(before: int, after: int) -> tuple[str, ...]:
-    """Return a warning if a restore divides the keys of one partition among several."""
+    """Return the lines of a warning if a restore divides the keys of one partition among several."""
     if not before == 1 < after:
         return ()
     return (
-        f"warning: with {after} partitions instead of one, these uses stop working:\n"
-        "  etcd's clients: they need --etcd-tag NAME, and see only keys that start with {NAME}\n"
-        "  txn on keys without a common tag: use a transaction\n"
-        "  reads and watches of a range at a revision number, unless its keys have a common tag\n"
+        f"warning: with {after} partitions instead of one, these uses stop working:",
+        "  etcd's clients: they need --etcd-tag NAME, and see only keys that start with {NAME}",
+        "  txn on keys without a common tag: use a transaction",
+        "  reads and watches of a range at a revision number, unless its keys have a common tag",
         "  watches that rely on the order of changes to keys without a common tag",
     )

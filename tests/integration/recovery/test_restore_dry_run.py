@@ -7,6 +7,7 @@ from kvorum_cli.exits import Exit
 from tests.integration.support.archive import Site
 from tests.integration.support.restores import restore, restored_cluster
 from tests.kit.cluster import running_cluster
+from tests.unit.server.offline.restore_setup import file_of
 
 
 def dry_run(cluster, source, *options):
@@ -18,6 +19,15 @@ def loss(cluster, source, *options):
     assert done.returncode == 0, done.stderr
     result = json.loads(done.stdout)
     return result["lost_changes"], result["compared_with"]
+
+
+def test_restore_to_several_partitions_lists_the_uses_that_stop_working(tmp_path):
+    file = file_of(tmp_path / "a.kvb")
+    done = restore(file, "--data", tmp_path / "new", "--partitions", "4", "--accept-loss")
+    assert done.returncode == 0, done.stderr
+    heading, *uses = done.stderr.splitlines()
+    assert heading.endswith("with 4 partitions instead of one, these uses stop working:")
+    assert len(uses) == 4
 
 
 async def test_dry_run_counts_the_later_changes_and_creates_nothing(tmp_path):
