@@ -39,7 +39,7 @@ def revisions_text(revisions: dict[int, int]) -> str:
 
 
 def partitioning_warnings(before: int, after: int) -> tuple[str, ...]:
-    """Return the lines of a warning if a restore divides the keys of one partition among several."""
+    """Return the lines of a warning if a restore divides one partition into several."""
     if not before == 1 < after:
         return ()
     return (

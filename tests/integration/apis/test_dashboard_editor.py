@@ -111,6 +111,17 @@ async def test_new_key_has_the_name_as_typed_unless_escapes_are_chosen(tmp_path:
         assert stored == {b"cfg/C:\\new\\table": b"a\\tb", b"cfg/\xff\n": b""}
 
 
+async def test_equal_write_of_another_client_is_not_reported_as_saved(tmp_path: Path) -> None:
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        await kv.put("stock", "10")
+        await page.goto("#/key?key=stock")
+        await click(page, "Edit")
+        await page.get_by_label("Value").fill("9")
+        await kv.increment("stock", -1)
+        await click(page, "Save")
+        await expect(page.locator(".editor")).to_contain_text("another client wrote the same value")
+
+
 async def test_write_whose_response_is_lost_is_not_reported_as_rejected(tmp_path: Path) -> None:
     async def send_twice(route: Route) -> None:
         """Act like a browser whose connection was closed before the response to a write."""
@@ -130,13 +141,18 @@ async def test_write_whose_response_is_lost_is_not_reported_as_rejected(tmp_path
         await page.get_by_label("Key", exact=True).fill("k")
         await value.fill("created")
         await click(page, "Save")
-        await expect(page.locator("#value")).to_have_text("created")
+        await expect(page.locator(".editor")).to_contain_text("may have been applied")
+        assert (await kv.get("k")).value == b"created"
 
         await kv.put("leased", "first", ttl=600)
         await page.goto("#/key?key=leased")
         await click(page, "Edit")
         await value.fill("edited")
         await click(page, "Save")
+        await expect(page.locator(".editor")).to_contain_text("may have been applied")
+        await expect(page.locator("#value")).to_have_text("edited")
+        await click(page, "Cancel")
+        await confirm(page, "Discard")
         await click(page, "Edit")
         await click(page, "Delete")
         await confirm(page, "Delete")
@@ -145,7 +161,7 @@ async def test_write_whose_response_is_lost_is_not_reported_as_rejected(tmp_path
         await page.goto(f"#/key?key=leased&revision={deletion.revision}")
         await click(page, "Undo this write")
         await confirm(page, "Restore")
-        await expect(outcome).to_contain_text("Restored the key")
+        await expect(page.locator("#versions")).to_contain_text("may have been applied")
         versions = [event.value for event in await kv.history("leased")]
         assert versions == [b"edited", b"", b"edited", b"first"]
 

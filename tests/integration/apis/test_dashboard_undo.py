@@ -38,7 +38,7 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
         await expect(dialog.locator("ins")).to_have_text("+ a + <b> + c + d")
         await kv.put(MARKUP, "theirs")
         await restore.click()
-        await expect(versions).to_contain_text("Another write has changed the key")
+        await expect(versions).to_contain_text("the key already exists")
         await undo.click()
         await expect(dialog.locator("del")).to_have_text("- theirs")
         await restore.click()

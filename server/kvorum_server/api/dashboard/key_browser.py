@@ -28,7 +28,7 @@ from kvorum import (
     Unavailable,
 )
 from kvorum_server.api.backend.sdk import glob_of, item_at, prefix_end, range_of
-from kvorum_server.api.dashboard.expiry import expires_in, expiry_of
+from kvorum_server.api.dashboard.expiry import expiry_of
 from kvorum_server.api.dashboard.overview import Json
 from kvorum_server.api.dashboard.viewer import Range, readable_ranges
 from kvorum_server.auth.permissions import Permissions
@@ -251,7 +251,7 @@ async def write_key(
 ) -> None:
     """Set `key` to `value` if the key was last written at `revision`. 0 requires an absent key.
 
-    Otherwise raise Conflict, unless the key already has that value and TTL.
+    Otherwise raise Conflict.
     """
     # Only the mod revision of `expected` is compared.
     expected = Item(key, b"", 0, revision, 0) if revision else None
@@ -260,13 +260,15 @@ async def write_key(
         return
     current = await client.get(key)
     if current is not None and current.value == value:
-        has_kept_ttl = keep_ttl and 0 < current.create_revision <= revision
-        if has_kept_ttl or await expires_in(client, current, ttl, READ_SECONDS):
-            return
-    if not revision:
+        # A browser resends a request whose response was lost. That looks like an equal write of
+        # another client, which may be a second decrement or have another TTL.
         raise Conflict(
-            "the key already exists; choose another name, or open the key to edit it", None
+            "the key already has this value: this write may have been applied, or another client "
+            "wrote the same value; check the key's history",
+            None,
         )
+    if not revision:
+        raise Conflict("the key already exists; open it to review its current value", None)
     raise _changed_since(revision)
 
 

@@ -119,7 +119,7 @@ export function versionSection(key, revision, delimiter) {
         target ? { method: "PUT", body: toArray(valueOf(target)) } : { method: "DELETE" });
       update(outcome, success(`${verb}d the key. `, link("key", { key: escape(key), delimiter }, "Show the key")));
     } catch (error) {
-      update(outcome, failure(error.status === 409 ? "Another write has changed the key. Try again to review it." : writeFailure(error)));
+      update(outcome, failure(writeFailure(error)));
     }
   }
 
