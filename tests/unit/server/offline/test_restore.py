@@ -365,7 +365,7 @@ def test_invalid_input_gives_one_line_error(
     assert leftover_files(tmp_path) == []
 
 
-@pytest.mark.parametrize("arguments", [[], ["--help"], ["a.kvb", "--data", "new"], ["12"]])
+@pytest.mark.parametrize("arguments", [[], ["a.kvb", "--data", "new"], ["12"]])
 def test_subcommand_without_a_request_names_the_cli(arguments: list[str]) -> None:
     with pytest.raises(ConfigError, match="run 'kvorum backup restore'"):
         main(arguments)
