@@ -178,10 +178,12 @@ clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compile
 	@$(ON_COMPILED) --tier=clusters --numprocesses $(WORKERS) $(ARGS)
 	@$(PYTEST) --tier=floods $(ARGS)
 
-# Mutants patch the server's modules, so they cannot use the faster compiled core.
-.PHONY: simulations
-simulations: $(INSTALLED) build ## Run the simulator's scenarios on the compiled core, then its mutants
+.PHONY: scenarios
+scenarios: $(INSTALLED) build ## Run the simulator's scenarios on the compiled core
 	@$(ON_COMPILED) --tier=scenarios --numprocesses auto $(ARGS)
+
+.PHONY: mutants
+mutants: $(INSTALLED) ## Run the simulator's mutants, which patch the sources, and its other slow tests
 	@$(PYTEST) --tier=mutants --numprocesses auto $(ARGS)
 
 .PHONY: install

@@ -195,7 +195,7 @@ def test_celery_soft_time_limit_ends_transaction_with_stale_reads(run, kv, tmp_p
 
 
 @pytest.mark.parametrize("form", LOCK_FORMS)
-@pytest.mark.rotated(after=2)
+@pytest.mark.rotated(after=1)
 def test_fastapi_lock_dependency_counts_every_deposit_without_warning(form, run, kv, tmp_path):
     """FastAPI enters a dependency, runs the route and exits in different threads of one pool."""
 

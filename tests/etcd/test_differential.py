@@ -33,7 +33,7 @@ def comparison(options: Sequence[str], tmp_path: Path) -> Iterator[Comparison]:
     [((), 1, 1500), (TAGGED, 2, 1500), ((), 1, 3500)],
     ids=["plain", "tagged", "long"],
 )
-@pytest.mark.rotated(after=2)
+@pytest.mark.rotated(after=1)
 def test_random_requests_show_no_undocumented_difference(
     comparison: Comparison, seed: int, count: int
 ) -> None:

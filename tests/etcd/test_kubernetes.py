@@ -175,6 +175,7 @@ async def create_all(api: ApiClient, path: str, items: list[Object]) -> None:
     await asyncio.gather(*(work() for _ in range(WORKERS)))
 
 
+@pytest.mark.rotated(after=1)
 def test_kubectl_creates_applies_patches_and_deletes(kubectl: Kubectl) -> None:
     assert kubectl("create", manifest=config_map("a", "created")) == "configmap/a created"
     assert "AlreadyExists" in kubectl("create", manifest=config_map("a"), status=1)

@@ -29,7 +29,7 @@ def fork_server() -> Iterator[ForkServer]:
 
 def _cluster_scope(config: pytest.Config, **_: str) -> Literal["module", "session"]:
     # Few slow tests use the cluster, and idling for 15 s costs as much CPU time as starting.
-    return "module" if config.getoption("markexpr") == "slow" else "session"
+    return "module" if config.getoption("tier") == "clusters" else "session"
 
 
 @pytest.fixture(scope=_cluster_scope)

@@ -81,6 +81,7 @@ def test_grpc_seed_violates_no_invariant(seed: int) -> None:
 @pytest.mark.parametrize(
     "arguments", [("--seed", "7"), ("--scenario", "grpc", "--seed", "6")], ids=["library", "grpc"]
 )
+@pytest.mark.rotated(after=1)
 def test_a_seed_gives_the_same_run_in_every_process(arguments: tuple[str, ...]) -> None:
     """A run must not depend on set order or hash randomization."""
 
@@ -130,6 +131,7 @@ def test_changing_the_number_of_replicas_violates_no_invariant() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", [lambda options: options, paxos], ids=["raft", "paxos"])
+@pytest.mark.rotated(after=1)
 def test_catching_up_from_the_disk_violates_no_invariant(protocol) -> None:
     report = run_seed(1, profile=lambda options: protocol(retained_log(options)))
     assert not report.failure, report.details

@@ -171,6 +171,7 @@ async def test_sigterm_sends_goaway_twice(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("policy", ["round_robin", "pick_first"])
+@pytest.mark.rotated(after=1)
 async def test_rolling_restart_with_a_standard_retry_policy_fails_no_write(
     policy: str, tmp_path: Path
 ) -> None:

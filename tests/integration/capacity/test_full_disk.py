@@ -84,7 +84,7 @@ async def assert_recovered(cluster: Cluster, kv: AsyncClient) -> None:
 @pytest.mark.parametrize(
     ("nodes", "full", "has_old_rows"), [(1, 1, True), (3, 3, False), (3, 3, True), (3, 1, True)]
 )
-@pytest.mark.rotated(after=2)
+@pytest.mark.rotated(after=1)
 async def test_range_delete_larger_than_free_space_frees_every_node(
     tmp_path: Path, nodes: int, full: int, has_old_rows: bool
 ) -> None:
@@ -107,6 +107,7 @@ async def test_range_delete_larger_than_free_space_frees_every_node(
     [(7, True), (28, True), (7, False)],
     ids=["full", "not yet full", "current rows"],
 )
+@pytest.mark.rotated(after=1)
 async def test_one_command_larger_than_free_space_survives_a_crash(
     tmp_path: Path, free_mib: int, has_old_rows: bool
 ) -> None:

@@ -112,6 +112,7 @@ async def test_raised_limits_keep_steps_short(tmp_path):
 
 
 @pytest.mark.parametrize("first", SHARING_A_MESSAGE)
+@pytest.mark.rotated(after=1)
 async def test_cluster_with_the_highest_limits_works_and_restarts(tmp_path, first):
     limits = highest(first)
     assert {name for name in MAXIMA if limits[name] < MAXIMA[name][0]} <= set(SHARING_A_MESSAGE)

@@ -57,6 +57,7 @@ def test_python_benchmark_names_the_other_interpreter(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # the release may have to be built
+@pytest.mark.rotated
 def test_revisions_benchmark_runs_the_clients_of_the_previous_release(tmp_path: Path) -> None:
     baseline = str(installed(PREVIOUS))
     rows = ["put-1-asyncio", "put-1-blocking"]

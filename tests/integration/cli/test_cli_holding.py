@@ -105,6 +105,7 @@ WRITES = [
 
 
 @pytest.mark.parametrize("line", WRITES)
+@pytest.mark.rotated(after=len(WRITES))
 def test_write_applies_only_while_the_lock_is_held(kvorum: Shell, kv: Client, line: str) -> None:
     def changes(*options: str, code: int = 0) -> bool:
         with unfenced():  # the client inherits the fence too
@@ -157,6 +158,7 @@ def test_only_exclusive_holds_fence_by_default(kvorum: Shell, kv: Client, lock_o
 @pytest.mark.parametrize(
     ("wrapper", "default_code"), [("lock", Exit.LOST), ("elect", Exit.LOST), ("queue pop", Exit.OK)]
 )
+@pytest.mark.rotated(after=3)
 def test_script_writes_under_the_hold_and_a_daemon_outlives_it(
     kvorum: Shell, monkeypatch: pytest.MonkeyPatch, wrapper: str, default_code: int
 ) -> None:

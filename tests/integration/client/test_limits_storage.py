@@ -320,6 +320,7 @@ def test_client_closed_during_outage_raises_client_closed(unreachable):
 
 @pytest.mark.parametrize("fail", ["kill", "pause"])
 @pytest.mark.parametrize("call", [KvorumStorage.check, lambda storage: is_counted(storage, "a")])
+@pytest.mark.rotated(after=2)
 def test_storage_dropped_during_outage_is_freed_and_stops_its_thread(fail, call):
     with Cluster(nodes=1) as cluster:
         storage = KvorumStorage(f"kvorum://{cluster.endpoints}", timeout=0.5)

@@ -199,6 +199,7 @@ def real(monkeypatch):
 
 
 @pytest.mark.parametrize("connects_first", [False, True])
+@pytest.mark.rotated(after=1)
 def test_redirect_covers_module_level_objects(tmp_path, real, monkeypatch, connects_first):
     (tmp_path / "shop.py").write_text(APPLICATION)
     (tmp_path / "conftest.py").write_text("import shop")

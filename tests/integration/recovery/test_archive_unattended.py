@@ -53,6 +53,7 @@ async def copy_disk(cluster, source, target):
 
 
 @pytest.mark.parametrize(("writes", "is_released"), [(1, False), (9, False), (9, True)])
+@pytest.mark.rotated(after=2)
 async def test_return_to_a_disk_snapshot_leaves_a_gap(tmp_path, writes, is_released):
     async with running_cluster(tmp_path, 1) as cluster:
         data, snapshot = cluster.nodes[0].data, tmp_path / "snapshot"

@@ -88,6 +88,7 @@ async def check_restored(cluster, replicas=3):
 
 
 @pytest.mark.parametrize(("nodes", "partitions"), [(3, 1), (5, 1), (5, 4)])
+@pytest.mark.rotated(after=1)
 async def test_other_nodes_receive_the_data(tmp_path, nodes, partitions):
     async with saved_cluster(tmp_path, nodes, ["--partitions", str(partitions)]) as cluster:
         *others, last = cluster.nodes

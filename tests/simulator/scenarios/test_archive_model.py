@@ -7,13 +7,13 @@ from tests.archive_model.scenario import check_scenario, check_seed
 
 
 @pytest.mark.parametrize("seed", [*range(8), 80005, 80017, 80032, 94050, 95063])
-@pytest.mark.rotated(after=3)
+@pytest.mark.rotated(after=1)
 def test_restores_and_reverts_match_the_model(seed):
     check_seed(seed)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-@pytest.mark.rotated(after=7)
+@pytest.mark.rotated(after=3)
 def test_model_detects_mutant(mutant, monkeypatch):
     mutant.plant(monkeypatch)
     with pytest.raises(AssertionError, match=mutant.violation):

@@ -308,6 +308,7 @@ def test_function_whose_scans_stay_valid_runs_once_despite_contended_writes():
 
 
 @pytest.mark.parametrize(("is_fenced", "writers"), [(False, 1), (True, 1), (False, 4)])
+@pytest.mark.rotated(after=2)
 def test_write_is_applied_before_the_next_slow_reservation(is_fenced, writers):
     seconds = []
 

@@ -253,6 +253,7 @@ def test_a_leader_whose_disk_is_stuck_hands_over() -> None:
 
 @pytest.mark.parametrize("power_loss", [False, True])
 @pytest.mark.parametrize("steps", [0, 1, 2, 3, 5, 8, 13, 21])
+@pytest.mark.rotated(after=6)
 def test_node_recovers_from_crash_within_a_step(steps: int, power_loss: bool) -> None:
     scripted = ScriptedCluster()
     victim = scripted.leader

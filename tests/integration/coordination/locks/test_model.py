@@ -17,13 +17,13 @@ def clusters():
 
 
 @pytest.mark.parametrize("seed", range(3 * 2 * len(KINDS)))
-@pytest.mark.rotated(after=2 * len(KINDS))
+@pytest.mark.rotated(after=len(KINDS))
 def test_generated_program_matches_the_model(clusters, seed):
     clusters.check(Program, seed)
 
 
 @pytest.mark.parametrize("seed", range(30))
-@pytest.mark.rotated(after=10)
+@pytest.mark.rotated(after=5)
 def test_generated_script_follows_the_rules(clusters, seed):
     clusters.check(Script, seed)
 

@@ -300,6 +300,7 @@ def test_removed_replica_ends_its_watches() -> None:
 
 
 @pytest.mark.parametrize("tenths", range(10))
+@pytest.mark.rotated(after=3)
 def test_isolated_replica_ends_its_watches_within_the_limit(tenths: int) -> None:
     cluster = Trio(make=WatchedMachine)
     cluster.elect(cluster.machines[0])

@@ -49,6 +49,7 @@ def other_disk():
 
 @pytest.mark.parametrize("command", [restore, reset])
 @pytest.mark.parametrize("has_two_disks", [False, True])
+@pytest.mark.rotated(after=2)
 def test_repeated_command_keeps_the_old_files_together(
     tmp_path, other_disk, monkeypatch, command, has_two_disks
 ):

@@ -59,6 +59,7 @@ def test_too_many_gaps_are_forgotten() -> None:
 
 
 @pytest.mark.parametrize("seed", slow_after(3, range(10)))
+@pytest.mark.rotated(after=3)
 def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: int) -> None:
     """A *gap* is a range of deleted keys that scans skip. The test writes and deletes random key
     ranges to create gaps, and compares the scans with a dict.
