@@ -37,7 +37,8 @@ FLOOD_PATH = "tests/integration/capacity/test_grpc_bounds.py"
 TIERS = {
     "core": CORE_PATHS,
     "medium": (),
-    "clusters": (),
+    # Collecting the doctests would put the sources ahead of the compiled core.
+    "clusters": ("tests", "docs/examples"),
     "floods": (FLOOD_PATH,),
     "scenarios": (SCENARIO_PATH,),
     "mutants": ("tests/simulator",),

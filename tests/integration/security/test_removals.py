@@ -25,6 +25,7 @@ async def call_etcd(cluster: GuardedCluster, method: str, request: object) -> No
 
 
 @pytest.mark.parametrize("way", ["remove", "remove running", "replace", "etcd"])
+@pytest.mark.rotated(after=2)
 async def test_token_from_the_files_of_a_removed_member_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], way: str
 ) -> None:
@@ -70,6 +71,7 @@ async def test_token_from_the_files_of_a_removed_member_is_rejected(
 
 
 @pytest.mark.parametrize("transport", ["frames", "grpc"])
+@pytest.mark.rotated(after=1)
 async def test_removal_of_a_member_needs_no_new_login(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], transport: str
 ) -> None:

@@ -56,6 +56,7 @@ def test_leader_stays_if_all_syncs_take_four_seconds():
 
 
 @pytest.mark.parametrize(("sync_seconds", "timeout"), [(2, 5), (16, 35)])
+@pytest.mark.rotated(after=1)
 def test_write_succeeds_if_its_timeout_allows_two_slow_syncs(sync_seconds, timeout):
     with quiet_cluster(nodes=3, config=Config()) as setup:
 

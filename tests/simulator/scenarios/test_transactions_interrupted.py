@@ -95,6 +95,7 @@ def test_crashed_coordinator_blocks_others_only_briefly(protocol: Protocol) -> N
 
 
 @pytest.mark.parametrize(("protocol", "is_frozen"), [("2pc", True), ("3pc", False)])
+@pytest.mark.rotated(after=1)
 def test_coordinator_suspended_past_retention_gets_no_false_abort(
     protocol: Protocol, is_frozen: bool
 ) -> None:
