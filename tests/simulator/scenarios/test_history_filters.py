@@ -198,7 +198,7 @@ def test_preview_of_a_series_lists_every_key_that_its_undo_writes():
         for key in keys:
             await kv.delete(key)
         change = await largest_change(kv, "delete")
-        listed = (await describe_change(kv, change, b"/"))["keys_base64"]
+        listed = (await describe_change(kv, change, b"/", skipped=0))["keys_base64"]
         await undo_change(kv, change)
         assert list(map(b64decode, listed)) == keys
         assert [item.key async for item in kv.scan(prefix="")] == keys
@@ -239,7 +239,9 @@ def test_preview_of_bulk_change_counts_the_keys_of_every_folder():
     async def program(kv):
         keys = [f"app/config/{number}" for number in range(30)] + ["app/name", "app/token/a/1"]
         await kv.put_many(dict.fromkeys(keys, ""))
-        folders = (await describe_change(kv, await largest_change(kv, "put"), b"/"))["folders"]
+        folders = (await describe_change(kv, await largest_change(kv, "put"), b"/", skipped=0))[
+            "folders"
+        ]
         counts = {b64decode(folder["prefix_base64"]): folder["count"] for folder in folders}
         assert counts == {b"app/config/": 30, b"app/": 1, b"app/token/": 1}
 
