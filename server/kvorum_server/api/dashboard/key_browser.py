@@ -5,8 +5,8 @@ because JavaScript rounds large integers. Reads with ``max_staleness=0`` accept 
 stale, so they work without a quorum.
 
 Browsers and proxies resend a request whose response was lost, possibly to another node, so a write
-can conflict with its own first attempt. A write therefore also succeeds if the key is already in
-the requested state, and a conflict never claims that nothing was written.
+can conflict with its own first attempt. A conflict therefore never claims that nothing was written,
+and a delete succeeds if the key is already absent.
 """
 
 import asyncio
