@@ -9,6 +9,7 @@ import pytest
 
 from kvorum import (
     AsyncClient,
+    DeadlineExceeded,
     LeaseExists,
     LeaseNotFound,
     Unavailable,
@@ -19,6 +20,8 @@ from kvorum_proto.command_pb2 import CommandBatch, LeaseRevoke, Submission
 from tests.kit.cluster import Cluster, reusable_cluster, running_cluster
 
 OPTIONS = ("--partitions", "3", "--replicas", "1")
+NOT_APPLIED = (Unavailable, DeadlineExceeded)
+"""The latter is raised if the deadline passes while the client is asking another node."""
 
 
 @pytest.fixture(scope="module")
@@ -107,7 +110,7 @@ async def test_write_to_several_partitions_with_one_down_has_unknown_outcome(
     with pytest.raises(UnknownOutcome):
         await kv.delete_range(everything=True)
     assert await kv.get(reachable, timeout=30) is None
-    with pytest.raises(Unavailable):
+    with pytest.raises(NOT_APPLIED):
         await kv.put_many({unreachable: "value"})
-    with pytest.raises(Unavailable):
+    with pytest.raises(NOT_APPLIED):
         await kv.get_many([reachable, unreachable])
