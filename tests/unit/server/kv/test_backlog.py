@@ -1,5 +1,7 @@
 """A leader sends a limited number of requests for the transactions that wait for another group."""
 
+import sys
+
 import pytest
 
 from kvorum_proto import command_pb2 as wire
@@ -52,6 +54,33 @@ def test_query_lists_only_the_oldest_transactions(unfinished):
     assert len(listed) == LISTED_MAX
     assert listed[0].transaction.number == identity("0").number
     assert len(group.machine.unfinished_transactions()) == LISTED_MAX + 1
+
+
+def lines_executed(function, *arguments):
+    events = []
+
+    def trace(frame, event, argument):
+        events.append(event)
+        return trace
+
+    previous = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        function(*arguments)
+    finally:
+        sys.settrace(previous)
+    return events.count("line")
+
+
+@pytest.mark.interpreted
+def test_cost_of_a_transaction_does_not_depend_on_the_backlog():
+    def cost(backlog):
+        group = Harness(Config())
+        group.apply(*(prepared(str(one), DOWN) for one in range(backlog)))
+        commands = [prepared("next", UP), decide(puts(key="value"), "last")]
+        return lines_executed(group.machine.apply, group.entry(*commands), commands)
+
+    assert cost(1000) < 1.1 * cost(10)
 
 
 def abort_by_request(group, name, participant):

@@ -100,18 +100,18 @@ class Queues:
 
         That transaction may already have committed in another partition, so its job must be first.
         """
-        if self.raw_writes.is_level_9:
+        ordered = [(name, put) for put in puts for name in ordered_by_put(put)]
+        if not ordered or self.raw_writes.is_level_9:
             return
         prepared: dict[bytes, list[Put]] = {}
         for part in self._locks.held.values():
             for write in part.writes if part.first_suffix else ():
                 for name in ordered_by_put(write.put):
                     prepared.setdefault(name, []).append(write.put)
-        for put in puts if prepared else ():
-            for name in ordered_by_put(put):
-                # Equal puts with a key are merged, so their order does not matter.
-                if any(not put.job.key or other != put for other in prepared.get(name, ())):
-                    raise locked()
+        for name, put in ordered:
+            # Equal puts with a key are merged, so their order does not matter.
+            if any(not put.job.key or other != put for other in prepared.get(name, ())):
+                raise locked()
 
     def add(self, queue: bytes, job: bytes, value: bytes, options: JobOptions) -> bytes:
         """Like ``Jobs.add``."""
