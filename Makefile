@@ -168,7 +168,7 @@ core: $(INSTALLED) build ## Run the unit, script, contract and simulator tests o
 	@$(ON_COMPILED) --tier=core --numprocesses auto $(ARGS)
 
 .PHONY: medium
-medium: $(INSTALLED) ## Run the other tests that are not slow, on the sources
+medium: $(INSTALLED) ## Run the tests that are not slow and not in 'make test' or 'make core', on the sources
 	@$(PYTEST) --tier=medium --numprocesses auto $(ARGS)
 
 # Most of these tests wait much of the time, so they get more workers than there are cores. The floods
@@ -206,7 +206,7 @@ oldest: .venv-oldest/.installed ## Test a compiled kvorum with the oldest depend
 # The ignored tests run a node in their own process.
 .PHONY: newest
 newest: $(INSTALLED) .venv-newest/.installed ## Test the client library, the CLI and the plugin on NEWEST_PYTHON=python3.15, with nodes from .venv
-	@$(BIN)/mypy --python-version 3.15 --enable-error-code deprecated
+	@$(BIN)/mypy --python-version 3.15 --enable-error-code deprecated -p kvorum -p kvorum_cli -p kvorum_pytest
 	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" PATH="$(CURDIR)/$(BIN):$$PATH" .venv-newest/bin/pytest \
 	  --tier=newest --ignore=tests/unit/client/test_observability.py --numprocesses auto --dist loadfile $(ARGS)
 

@@ -117,6 +117,10 @@ def is_slow(item: pytest.Item) -> bool:
     return item.nodeid.startswith(SLOW_PATHS)
 
 
+def is_quick(item: pytest.Item) -> bool:
+    return item.nodeid.startswith(SAMPLES["quick"]) and not is_slow(item)
+
+
 def tier_of(item: pytest.Item) -> str:
     if item.get_closest_marker("interpreted"):
         return "medium"
@@ -148,6 +152,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     omitted = set()
     if tier in TIERS:
         omitted = {item for item in items if tier_of(item) != tier}
+    if tier == "medium":
+        omitted.update(filter(is_quick, items))  # `make test` runs these in the same way
     elif tier == "quick":
         omitted = set(filter(is_slow, items))
     if commit := os.environ.get("ROTATION_COMMIT"):

@@ -1,10 +1,14 @@
 """A cluster with TLS and auth enabled, and users with one permission each or none."""
 
 import contextlib
+import functools
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from kvorum import TLS, AsyncClient
+from kvorum._cluster.members import _change
+from kvorum_proto.command_pb2 import AddUser, Submission
+from kvorum_proto.credentials.passwords import hash_password
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.types import CATALOG_GROUP
 from tests.kit.certificates import Authority
@@ -12,6 +16,15 @@ from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, Location
 
 PASSWORD = "correct horse"
 CAPABILITIES = ("members", "backup", "users", "status")
+
+
+_hashed = functools.cache(hash_password)
+
+
+async def _add_user(kv: AsyncClient, name: str, role: str) -> None:
+    """Add a user with PASSWORD. `kv.add_user` would hash it again, which costs a second in all."""
+    user = AddUser(name=name, roles=[role], password=_hashed(PASSWORD))
+    await _change(kv._caller, Submission(add_user=user), None)
 
 
 class GuardedCluster(Cluster):
@@ -74,14 +87,14 @@ class GuardedCluster(Cluster):
             await kv.add_role("everything")
             for name in (*CAPABILITIES, "nothing", "team"):
                 await kv.add_role(name)
-                await kv.add_user(name, password=PASSWORD, roles=[name])
+                await _add_user(kv, name, role=name)
             for name in CAPABILITIES:
                 await kv.grant(name, capabilities=[name])
             await kv.grant("team", prefix="team/", read=True, write=True)
             await kv.grant(
                 "everything", everything=True, read=True, write=True, capabilities=CAPABILITIES
             )
-            await kv.add_user("root", password=PASSWORD, roles=["everything"])
+            await _add_user(kv, "root", role="everything")
             await kv.enable_auth()
             await kv.put("ready", "yes")
         await self.caught_up(CATALOG_GROUP)

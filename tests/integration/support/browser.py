@@ -7,11 +7,14 @@ from collections.abc import AsyncIterator
 import pytest
 from playwright.async_api import Browser, async_playwright
 
+BROWSERS = ("chromium-headless-shell", "chromium", "google-chrome")
+"""The headless shell comes first, because it needs much less CPU time to start."""
+
 
 @contextlib.asynccontextmanager
 async def chromium() -> AsyncIterator[Browser]:
     """Launch the installed browser and close it on exit."""
-    program = shutil.which("chromium") or shutil.which("google-chrome")
+    program = next(filter(None, map(shutil.which, BROWSERS)), None)
     if program is None:
         pytest.skip("Chromium is not installed; the dashboard tests need it")
     async with async_playwright() as playwright:
