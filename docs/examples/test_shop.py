@@ -144,6 +144,7 @@ def check_sales(kv, outcomes):
 
 
 @pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.rotated(after=2)
 def test_web_server_sells_exactly_the_stock_during_leader_crash(server, run, kvorum_cluster, kv):
     def buy(order):
         with closing(HTTPConnection(*listener.getsockname(), timeout=60)) as connection:
@@ -182,6 +183,7 @@ def test_celery_sells_exactly_the_stock_during_leader_crash(run, kvorum_cluster,
 
 
 @pytest.mark.usefixtures("celery_config")
+@pytest.mark.rotated
 def test_celery_soft_time_limit_ends_transaction_with_stale_reads(run, kv, tmp_path):
     (tmp_path / "hanging.py").write_text(HANGING_TASK)
     worker = "-m celery --app hanging worker --pool prefork --concurrency 2"
@@ -219,6 +221,7 @@ def test_fastapi_lock_dependency_counts_every_deposit_without_warning(form, run,
     assert int(kv.get(form).value) == DEPOSITS
 
 
+@pytest.mark.rotated
 def test_shop_returns_503_for_a_temporary_error(run, kv):
     command = [sys.executable, "-c", IMPATIENT_ORDER]
     with kv.lock("checkout"), run(command, stdout=subprocess.PIPE) as process:

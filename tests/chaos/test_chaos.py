@@ -50,6 +50,7 @@ def test_a_short_run_is_clean_and_leaves_a_report(consensus: str, tmp_path: Path
     assert str(report) in done.stdout
 
 
+@pytest.mark.rotated
 def test_an_outage_is_measured() -> None:
     done = run("bench.failover", "--kind", "partition", "--times", "1")
     assert done.returncode == 0, done.stdout + done.stderr

@@ -170,6 +170,7 @@ async def test_cluster_stays_connected_as_each_node_changes_address(
     assert all(pods.addresses[name] != began_at[name] for name in NODES)
 
 
+@pytest.mark.rotated
 async def test_nodes_recover_while_dns_points_to_the_wrong_nodes(
     stateful_set: StatefulSet,
 ) -> None:

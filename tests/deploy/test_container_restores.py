@@ -107,6 +107,7 @@ async def check_restored(cluster: Cluster) -> None:
         assert len(await kv.members()) == 3
 
 
+@pytest.mark.rotated
 async def test_compose_procedure_restores_after_the_loss_of_a_volume(tmp_path: Path) -> None:
     cluster = ComposeCluster(tmp_path)
     try:

@@ -193,6 +193,7 @@ async def test_upgrade_with_one_pod_down_keeps_the_quorum(kvorum: Installation) 
     assert await kvorum.terminations(3) == [("kvorum-0", 2), ("kvorum-2", 2), ("kvorum-1", 2)]
 
 
+@pytest.mark.rotated
 async def test_upgrade_repairs_crashing_pod_first(kvorum: Installation) -> None:
     """A broken image stops the upgrade at the first pod. The next image repairs that pod."""
     await kvorum.start()
@@ -212,6 +213,7 @@ async def test_upgrade_repairs_crashing_pod_first(kvorum: Installation) -> None:
     assert await kvorum.terminations(4) == [(name, 2) for name in order]
 
 
+@pytest.mark.rotated
 async def test_upgrade_without_quorum_evicts_only_stopped_pods(kvorum: Installation) -> None:
     """The script must not evict running pods, even if the PodDisruptionBudget allows it.
 
@@ -228,6 +230,7 @@ async def test_upgrade_without_quorum_evicts_only_stopped_pods(kvorum: Installat
     assert await kvorum.terminations(1) == [("kvorum-1", 0)]
 
 
+@pytest.mark.rotated
 async def test_upgrade_waits_for_min_ready_seconds_and_the_budget(kvorum: Installation) -> None:
     await kvorum.start(minReadySeconds=3600)
     budget = {"selector": (await kvorum.budget())["spec"]["selector"], "maxUnavailable": 0}

@@ -165,6 +165,7 @@ def test_one_node_grows_to_three_under_load_and_survives_each_procedure(network)
     assert service.sh(". /etc/billing/billing.env && kvorum get billing/greeting") == "hello\n"
 
 
+@pytest.mark.rotated
 def test_three_nodes_start_in_turn_and_get_a_new_ca(network):
     nodes = {number: network.add(f"10.0.0.{number}") for number in (1, 2, 3)}
     admin, service = network.add_client("10.0.0.8"), network.add_client("10.0.0.9")

@@ -148,6 +148,7 @@ def write_csi_volume(authority: Authority, volume: Any, pod: str, directory: Pat
         shutil.copy(source, directory / name)
 
 
+@pytest.mark.rotated
 def test_pods_run_with_certificates_of_the_cert_manager_overlay(
     cert_manager: dict[tuple[str, str], Any], tmp_path: Path
 ) -> None:

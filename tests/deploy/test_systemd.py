@@ -273,6 +273,7 @@ def run_as_root_on(machine: Path, commands: Sequence[str], directory: Path) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("machines", [2], indirect=True)
+@pytest.mark.rotated
 async def test_documented_restore_produces_a_cluster_that_the_unit_starts(
     machines: UnitCluster, tmp_path: Path
 ) -> None:

@@ -283,6 +283,7 @@ async def permissions(ctl: Etcdctl) -> None:
     """)
 
 
+@pytest.mark.rotated
 async def test_auth_commands_over_tls_equal_those_of_etcd(
     reference: Etcdctl, tmp_path: Path
 ) -> None:

@@ -202,6 +202,7 @@ def revert(installation: Installation, *arguments: str) -> int:
     return run([*options, "revert", *arguments, "--yes"])
 
 
+@pytest.mark.rotated
 def test_config_map_deleted_with_kubectl_comes_back_after_revert(
     installation: Installation, kubectl: Kubectl, namespace: str
 ) -> None:
@@ -240,7 +241,7 @@ async def test_concurrent_updates_of_one_version_have_one_winner(
         assert current in results
 
 
-@pytest.mark.rotated(after=1)
+@pytest.mark.rotated
 async def test_paged_list_returns_thousands_of_objects_from_one_snapshot(
     api: ApiClient, config_maps: str, kubectl: Kubectl
 ) -> None:
@@ -380,6 +381,7 @@ async def stored_objects(api: ApiClient) -> dict[str, list[Object]]:
     }
 
 
+@pytest.mark.rotated
 async def test_cluster_restored_from_etcdctl_snapshot_has_all_objects(tmp_path: Path) -> None:
     def identities(objects: dict[str, list[Object]]) -> set[tuple[str, str]]:
         return {(path, one["metadata"]["uid"]) for path in objects for one in objects[path]}
@@ -487,7 +489,7 @@ class Writers:
         await eventually(is_reached, "more objects are created")
 
 
-@pytest.mark.rotated(after=1)
+@pytest.mark.rotated
 async def test_killing_leaders_loses_no_object_and_no_watch_event(
     installation: Installation, api: ApiClient, config_maps: str
 ) -> None:

@@ -207,6 +207,7 @@ def test_verify_reports_each_kind_of_difference(real: Server, ours: Server) -> N
     assert report == dict.fromkeys(["equal", "missing", "extra", "value", "lease"], 1)
 
 
+@pytest.mark.rotated(after=1)
 async def test_killed_mirror_resumes_during_copy_and_after_compaction(
     sides: tuple[Server, Server],
 ) -> None:
@@ -224,6 +225,7 @@ async def test_killed_mirror_resumes_during_copy_and_after_compaction(
     assert destination.stub.Range(first).kvs[0].mod_revision == revision
 
 
+@pytest.mark.rotated
 async def test_running_mirror_recovers_from_compaction(real: Server, ours: Server) -> None:
     real.put_many([b"deleted", b"kept"])
     async with following(real, ours, "--timeout", "30") as mirror:
@@ -241,6 +243,7 @@ async def test_running_mirror_recovers_from_compaction(real: Server, ours: Serve
     assert (code, "compacted past revision" in errors) == (0, True), errors
 
 
+@pytest.mark.rotated(after=1)
 async def test_leases_live_as_long_as_in_the_source(sides: tuple[Server, Server]) -> None:
     source, destination = sides
     lease, long = source.grant(3), source.grant(600)
@@ -342,6 +345,7 @@ def test_emptied_source_does_not_empty_destination(tmp_path: Path, ours: Server)
     assert set(ours.items()) == {b"a"}
 
 
+@pytest.mark.rotated
 async def test_values_at_the_size_limit(sides: tuple[Server, Server]) -> None:
     source, destination = sides
     large = bytes(ETCD_REQUEST_BYTES_MAX - 60)  # fits into a put, but not into a txn
@@ -395,6 +399,7 @@ def start_etcd(stack: ExitStack, command: list[str]) -> subprocess.Popen[bytes]:
     return process
 
 
+@pytest.mark.rotated
 async def test_failover_on_both_sides(tmp_path: Path) -> None:
     members = member_commands(tmp_path, 3)
     urls = ",".join(f"http://{address}" for address in (UNREACHABLE, *members))
@@ -500,6 +505,7 @@ def test_migration_guide_matches_the_commands(real: Server, ours: Server, tmp_pa
 
 
 @pytest.mark.parametrize("scheme", ["", "https://"])
+@pytest.mark.rotated
 async def test_documented_permissions_suffice(tmp_path: Path, real: Server, scheme: str) -> None:
     authority = Authority(tmp_path / "ca")
     node, admin = authority.node("n1"), authority.user("admin")

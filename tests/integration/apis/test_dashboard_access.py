@@ -55,6 +55,7 @@ async def expect_login_form(tabs: list[Page]) -> None:
         assert SECRET not in await tab.content()
 
 
+@pytest.mark.rotated
 async def test_logout_with_a_dead_node_ends_access_in_all_tabs(tmp_path: Path) -> None:
     async with two_tabs(tmp_path) as (cluster, tabs):
         cluster.nodes[0].kill()
@@ -67,6 +68,7 @@ async def test_logout_with_a_dead_node_ends_access_in_all_tabs(tmp_path: Path) -
         await expect_login_form(tabs)
 
 
+@pytest.mark.rotated
 async def test_draft_survives_an_expiry_but_not_a_logout_or_another_user(tmp_path: Path) -> None:
     async with two_tabs(tmp_path) as (_, tabs):
         first, second = tabs
@@ -107,6 +109,7 @@ async def test_draft_survives_an_expiry_but_not_a_logout_or_another_user(tmp_pat
         await expect_no_draft("root")
 
 
+@pytest.mark.rotated
 async def test_changed_password_ends_access_in_all_tabs(tmp_path: Path) -> None:
     async with two_tabs(tmp_path) as (cluster, tabs), cluster.client() as root:
         await root.set_password("team", "another")

@@ -40,6 +40,7 @@ async def test_editor_writes_only_the_revision_that_it_showed(tmp_path: Path) ->
         await expect(page.locator("#results")).to_have_text("This key does not exist.")
 
 
+@pytest.mark.rotated
 async def test_draft_survives_other_views_and_conflicts(tmp_path: Path) -> None:
     async with dashboard(tmp_path, *EDITING) as (page, kv):
         value, drafts = page.get_by_label("Value"), page.locator("#drafts a")
@@ -86,6 +87,7 @@ async def test_draft_survives_other_views_and_conflicts(tmp_path: Path) -> None:
         await expect(drafts).to_have_count(0)
 
 
+@pytest.mark.rotated
 async def test_new_key_has_the_name_as_typed_unless_escapes_are_chosen(tmp_path: Path) -> None:
     async with dashboard(tmp_path, *EDITING) as (page, kv):
         name, save = page.get_by_label("Key", exact=True), page.get_by_role("button", name="Save")

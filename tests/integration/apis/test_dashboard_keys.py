@@ -108,6 +108,7 @@ async def test_ordinary_text_is_shown_and_edited_as_text(tmp_path: Path) -> None
         assert await previews.all_text_contents() == ["\u5c71" * 65, FAMILY * 10, "a\u00a0\u21b5b"]
 
 
+@pytest.mark.rotated
 async def test_search_finds_any_part_of_a_name_and_pages_both_ways(tmp_path: Path) -> None:
     async with dashboard(tmp_path) as (page, kv):
         for start in range(0, 15_000, 500):

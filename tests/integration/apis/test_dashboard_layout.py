@@ -89,6 +89,7 @@ async def expect_fit(page: Page) -> None:
         assert not await overflows(page), f"{page.url} at {width} px"
 
 
+@pytest.mark.rotated
 async def test_no_page_scrolls_sideways(tmp_path: Path) -> None:
     async with dashboard(tmp_path, *EDITING) as (page, kv):
         await kv.put_many({f"{{{LONG}}}/{number}": LONG for number in range(30)})

@@ -114,6 +114,7 @@ async def test_queue_view_pages_through_all_jobs_and_filters_by_state(tmp_path: 
             await expect(page.locator("#status")).to_contain_text(error)
 
 
+@pytest.mark.rotated
 async def test_locks_have_ages_and_are_found_by_a_part_of_the_name(tmp_path: Path) -> None:
     async with dashboard(tmp_path) as (page, kv), contextlib.AsyncExitStack() as held:
         for name in ("nightly", *(f"job {number:02}" for number in range(20))):
@@ -132,6 +133,7 @@ async def test_locks_have_ages_and_are_found_by_a_part_of_the_name(tmp_path: Pat
         await expect(page.locator("td[data-label=age]")).to_have_text(re.compile(r"^\d+ s$"))
 
 
+@pytest.mark.rotated
 async def test_all_clients_of_a_lock_and_all_keys_of_a_lease_can_be_reached(tmp_path: Path) -> None:
     async with dashboard(tmp_path) as (page, kv), contextlib.AsyncExitStack() as held:
         states = page.locator("td[data-label=state]")
@@ -181,6 +183,7 @@ async def test_all_clients_of_a_lock_and_all_keys_of_a_lease_can_be_reached(tmp_
         await expect(page.locator("#results td")).to_have_text(["k100", "k101"])
 
 
+@pytest.mark.rotated
 async def test_long_job_stays_readable_while_the_queue_changes(tmp_path: Path) -> None:
     async with dashboard(tmp_path) as (page, kv):
         queue, value = kv.queue("mail", deliveries_max=1), "<b>text</b> " * 100 + "end"

@@ -78,6 +78,7 @@ async def test_dashboard_shows_only_what_the_roles_permit(tmp_path: Path) -> Non
         await expect(page.locator("main")).to_be_hidden()
 
 
+@pytest.mark.rotated
 async def test_restricted_user_sees_own_prefixes_and_no_forbidden_action(tmp_path: Path) -> None:
     expect.set_options(timeout=TIMEOUT_MS)
     async with (

@@ -91,6 +91,7 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
         assert not (await kv.get("claim")).lease
 
 
+@pytest.mark.rotated
 async def test_undo_restores_the_expiry_or_warns_before_the_confirmation(tmp_path: Path) -> None:
     async with dashboard(tmp_path, *EDITING) as (page, kv):
         versions, dialog = page.locator("#versions"), page.get_by_role("dialog")
@@ -130,6 +131,7 @@ async def test_undo_restores_the_expiry_or_warns_before_the_confirmation(tmp_pat
         await expect(page.locator("#change")).to_contain_text("skips 30 keys with a later write")
 
 
+@pytest.mark.rotated
 async def test_undo_refreshes_the_history_and_warns_of_later_writes(tmp_path: Path) -> None:
     async with dashboard(tmp_path, *EDITING) as (page, kv):
         versions, dialog = page.locator("#versions"), page.get_by_role("dialog")

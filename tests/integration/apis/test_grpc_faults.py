@@ -234,6 +234,7 @@ async def check_grpc_is_served(
 
 
 @pytest.mark.parametrize("state", ["missing", "deleted", "unwritable", "with a space"])
+@pytest.mark.rotated(after=1)
 async def test_grpc_needs_no_temporary_directory(
     state: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -35,6 +35,7 @@ def memory_kib(node: NodeProcess) -> int:
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
+@pytest.mark.rotated(after=1)
 async def test_existing_and_new_clients_work_during_a_flood(
     is_encrypted: bool, tmp_path: Path
 ) -> None:

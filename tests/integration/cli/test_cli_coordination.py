@@ -245,6 +245,7 @@ async def test_elect_again_campaigns_after_an_outage(tmp_path: Path) -> None:
             assert int(await asyncio.to_thread(line_of, candidate)) > first
 
 
+@pytest.mark.rotated
 async def test_waiting_candidate_survives_an_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster:
         (node,) = cluster.nodes

@@ -76,6 +76,7 @@ def run_python(directory: Path, *arguments: str) -> str:
 
 
 @pytest.mark.parametrize("redirect", ["false", "true"])
+@pytest.mark.rotated(after=1)
 def test_children_of_a_pytest_test_use_its_node(tmp_path: Path, redirect: str) -> None:
     (tmp_path / "test_shop.py").write_text(TESTS)
     assert "5 passed" in run_python(tmp_path, "-m", "pytest", "-o", f"kvorum_redirect={redirect}")

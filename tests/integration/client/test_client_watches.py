@@ -93,6 +93,7 @@ async def serving(cluster: Cluster, watch: Watch) -> NodeProcess:
 
 
 @pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGSTOP])
+@pytest.mark.rotated(after=1)
 async def test_watch_delivers_each_event_once_when_nodes_fail(
     tmp_path: Path, signal_number: signal.Signals
 ) -> None:

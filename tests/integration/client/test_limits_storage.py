@@ -257,6 +257,7 @@ def is_counted(storage, key):
 
 
 @pytest.mark.parametrize(("fail", "recover"), [("kill", "start"), ("pause", "resume")])
+@pytest.mark.rotated(after=1)
 def test_storage_fails_immediately_until_outage_ends(fail, recover):
     with Cluster(nodes=1, partitions=4) as cluster:
         storage = KvorumStorage(f"kvorum://{cluster.endpoints}/shop", timeout=1)
@@ -285,6 +286,7 @@ def test_failover_rejects_no_hit():
             assert [storage.incr("a", 3600) for _ in range(2)] == [2, 3]
 
 
+@pytest.mark.rotated
 def test_outage_of_some_partitions_spares_the_others():
     with Cluster(nodes=4, partitions=4) as cluster:
         storage = KvorumStorage(f"kvorum://{cluster.endpoints}", timeout=1)
@@ -320,7 +322,7 @@ def test_client_closed_during_outage_raises_client_closed(unreachable):
 
 @pytest.mark.parametrize("fail", ["kill", "pause"])
 @pytest.mark.parametrize("call", [KvorumStorage.check, lambda storage: is_counted(storage, "a")])
-@pytest.mark.rotated(after=2)
+@pytest.mark.rotated(after=1)
 def test_storage_dropped_during_outage_is_freed_and_stops_its_thread(fail, call):
     with Cluster(nodes=1) as cluster:
         storage = KvorumStorage(f"kvorum://{cluster.endpoints}", timeout=0.5)

@@ -48,6 +48,7 @@ def test_other(request):
     check_all_pass(tmp_path, source)
 
 
+@pytest.mark.rotated
 def test_guide_examples_pass_with_xdist(tmp_path: Path) -> None:
     blocks = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
     # The call of `redirect_clients` stays, to show that it does not disturb the plugin.
@@ -309,6 +310,7 @@ def test_teardown_during_a_later_test_raises_before_its_request(tmp_path, real):
     assert real.get("cart/real")
 
 
+@pytest.mark.rotated
 def test_earlier_client_without_redirect_raises_before_its_request(tmp_path, real):
     revision = real.current_revision()
     check_all_pass(tmp_path, NOT_REDIRECTED)

@@ -18,6 +18,7 @@ from tests.kit.protocols import each_protocol
 pytestmark = pytest.mark.timeout(120)
 
 
+@pytest.mark.rotated
 async def test_leader_crash_with_mixed_transports_is_linearizable(tmp_path: Path) -> None:
     """Two nodes and all clients use gRPC. The third node uses the frame transport."""
     history = History()

@@ -58,6 +58,7 @@ def test_default_cluster_of_five_survives_two_failures(capsysbinary) -> None:
         kill_until_unavailable(cluster, Shell(cluster.endpoints, capsysbinary), 2)
 
 
+@pytest.mark.rotated
 def test_small_write_quorum_survives_the_reported_failures(capsysbinary) -> None:
     with Cluster(5, options=["--consensus", "paxos", "--write-quorum", "2"]) as cluster:
         kvorum = Shell(cluster.endpoints, capsysbinary)
@@ -65,6 +66,7 @@ def test_small_write_quorum_survives_the_reported_failures(capsysbinary) -> None
         kill_until_unavailable(cluster, kvorum, 1)
 
 
+@pytest.mark.rotated
 def test_raised_replicas_survive_the_reported_failures(capsysbinary, tmp_path) -> None:
     with Cluster(5, options=["--replicas", "3"]) as cluster:
         kvorum = Shell(cluster.endpoints, capsysbinary)

@@ -150,6 +150,7 @@ async def test_cluster_restarts_after_all_addresses_change(cluster: Cluster, met
         await eventually(are_corrected, "the cluster knows its addresses")
 
 
+@pytest.mark.rotated
 async def test_a_cluster_that_moved_can_move_back(cluster: Cluster) -> None:
     """Simulates a rolled-back migration, with the matching ``--initial-cluster`` each time."""
     original_addresses = [node.address for node in cluster.nodes]

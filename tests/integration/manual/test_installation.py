@@ -95,6 +95,7 @@ def outdated_server(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.rotated
 def test_suggested_command_for_a_git_installation_succeeds(clone: Path, tmp_path: Path) -> None:
     url = f"git+file://localhost{clone}"
     application = install(tmp_path, f"kvorum @ {url}")

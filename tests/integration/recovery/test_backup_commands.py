@@ -89,6 +89,7 @@ sys.addaudithook(audit)
 @pytest.mark.parametrize(
     ("program", "moment"), [("kvorum", "before"), ("kvorum", "after"), ("kvorum-server", "before")]
 )
+@pytest.mark.rotated(after=1)
 async def test_terminated_restore_deletes_its_directories(
     tmp_path: Path, program: str, moment: str
 ) -> None:

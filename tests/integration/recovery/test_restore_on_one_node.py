@@ -137,6 +137,7 @@ async def test_partition_rejects_writes_until_it_has_a_second_copy(tmp_path):
             assert await kv.count(prefix="large/") == 20
 
 
+@pytest.mark.rotated
 async def test_reset_nodes_wait_for_a_restored_node_that_had_joined(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         initial = list(cluster.nodes)
@@ -165,6 +166,7 @@ async def test_reset_nodes_wait_for_a_restored_node_that_had_joined(tmp_path):
         await check_restored(cluster, replicas=4)
 
 
+@pytest.mark.rotated
 async def test_forgotten_nodes_are_reported_and_keep_their_data(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         first, *forgotten = cluster.nodes
@@ -204,6 +206,7 @@ async def serve(*nodes):
             await kv.put("key/0", "0")
 
 
+@pytest.mark.rotated
 async def test_omitted_majority_exits_until_the_restored_node_stops(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         first, second, third = cluster.nodes
@@ -235,6 +238,7 @@ async def responds(kv, node):
         return await kv.status(node.address, timeout=1)
 
 
+@pytest.mark.rotated
 async def test_mistaken_restore_raises_an_alarm_and_allows_a_rolling_restart(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         first, *others = cluster.nodes
@@ -300,6 +304,7 @@ async def test_old_data_from_before_the_backup_does_not_readmit_a_user(tmp_path)
     assert (len(users.users), len(users.revoked_certificates)) == (0, 1)
 
 
+@pytest.mark.rotated
 async def test_second_restored_node_can_be_reset(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         first, second, third = cluster.nodes
@@ -357,6 +362,7 @@ async def test_write_quorum_is_kept_unless_the_option_changes_it(tmp_path):
         assert read_pending(node.data).bootstrap.write_quorum == quorum
 
 
+@pytest.mark.rotated
 async def test_lost_disks_use_the_configured_members(tmp_path):
     async with saved_cluster(tmp_path) as cluster:
         cluster.end()
@@ -368,6 +374,7 @@ async def test_lost_disks_use_the_configured_members(tmp_path):
         await check_restored(cluster)
 
 
+@pytest.mark.rotated
 async def test_single_node_without_initial_cluster_needs_the_flag_only_after_data_loss(tmp_path):
     cluster = Cluster(tmp_path, 1)
     node = cluster.nodes[0] = NodeProcess("n1", loopback(1)[0], tmp_path, [])
@@ -431,6 +438,7 @@ async def test_omitted_node_cannot_join_with_its_old_data(tmp_path):
 
 
 @pytest.mark.parametrize("is_resumed", [False, True])
+@pytest.mark.rotated(after=1)
 async def test_outdated_final_backup_cannot_change_the_partitions(tmp_path, is_resumed):
     async with saved_cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes

@@ -406,6 +406,7 @@ def current_row(replica, key):
     ("own", "other"),
     [("finished", "unapplied"), ("finished", "unfinished"), ("unfinished", "unapplied")],
 )
+@pytest.mark.rotated(after=1)
 def test_salvage_during_a_large_delete_deletes_all_its_keys(single, tmp_path, own, other):
     data, donor = single.nodes[0].data, tmp_path / "donor"
     log_entry(data, *(Submission(put=Put(key=b"a%d" % number)) for number in range(1000)))
@@ -422,6 +423,7 @@ def test_salvage_during_a_large_delete_deletes_all_its_keys(single, tmp_path, ow
 
 
 @pytest.mark.parametrize("is_readable", [True, False])
+@pytest.mark.rotated(after=1)
 async def test_salvage_keeps_or_names_a_write_that_reads_the_history(single, is_readable):
     (node,) = single.nodes
     keys = [f"old {number:03}0" for number in range(300)]
@@ -562,6 +564,7 @@ def test_salvage_advances_a_donor_through_its_own_log_and_then_a_newer_one(singl
     assert (losses, list(rows)) == ([], keys)
 
 
+@pytest.mark.rotated
 def test_salvage_skips_the_entries_that_the_donor_of_the_log_skips(single, tmp_path):
     data, donor = single.nodes[0].data, tmp_path / "donor"
     shutil.copytree(data, donor)
@@ -609,6 +612,7 @@ def reject_state(data):
         write_records(disk, [StateLost(1, replica.replica)])
 
 
+@pytest.mark.rotated
 async def test_rejected_state_is_not_used_again_after_a_quarantine(tmp_path):
     async with running_cluster(tmp_path, options=OPTIONS) as cluster:
         await fill(cluster)

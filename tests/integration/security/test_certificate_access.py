@@ -82,6 +82,7 @@ async def test_certificate_without_common_name_connects_and_maps_to_a_user(tmp_p
 
 
 @each_transport
+@pytest.mark.rotated(after=1)
 async def test_revocation_ends_watches_on_every_node_and_outlives_the_user(
     transport: Transport, tmp_path: Path
 ) -> None:
@@ -173,6 +174,7 @@ async def test_revoke_command_guards_certificates_in_use_and_can_undo(
 
 
 @pytest.mark.parametrize("options", [(), ("--without-users",)], ids=["users", "without-users"])
+@pytest.mark.rotated(after=1)
 async def test_revocation_survives_restart_verify_and_restore(
     options: tuple[str, ...], single: GuardedCluster, tmp_path: Path
 ) -> None:
@@ -201,6 +203,7 @@ async def test_revocation_survives_restart_verify_and_restore(
         assert (await root.membership()).level >= 5
 
 
+@pytest.mark.rotated
 async def test_revocation_survives_forced_recovery(single: GuardedCluster) -> None:
     lost, (node,) = single.authority.user("team"), single.nodes
     async with single.client() as root:
@@ -239,6 +242,7 @@ async def test_revocation_reaches_a_new_member_by_snapshot(tmp_path: Path) -> No
 
 
 @each_transport
+@pytest.mark.rotated(after=1)
 async def test_node_certificate_can_be_revoked_only_while_it_is_not_in_use(
     transport: Transport, tmp_path: Path
 ) -> None:
@@ -274,6 +278,7 @@ async def test_node_certificate_can_be_revoked_only_while_it_is_not_in_use(
         await eventually(lambda: has_peers(middle.endpoint, 2), "the new certificate is accepted")
 
 
+@pytest.mark.rotated
 async def test_certificate_of_a_killed_node_can_be_revoked(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path) as cluster, cluster.client() as root:
         nodes = (await root.cluster_status()).nodes

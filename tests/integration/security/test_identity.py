@@ -151,6 +151,7 @@ async def test_rotating_the_key_ends_tokens_but_not_passwords_or_certificates(
         assert changes[0].item.value == b"1"
 
 
+@pytest.mark.rotated
 async def test_follower_opens_one_session_for_each_of_many_users(tmp_path: Path) -> None:
     names = [f"user{number}" for number in range(70)]
     async with (
@@ -177,6 +178,7 @@ async def test_follower_opens_one_session_for_each_of_many_users(tmp_path: Path)
         assert await log_entries() - before < 1.5 * len(channels)
 
 
+@pytest.mark.rotated
 async def test_store_serves_more_concurrent_users_than_it_keeps_clients_for(tmp_path: Path) -> None:
     names = [f"user{number}" for number in range(128)]
     async with (

@@ -166,6 +166,7 @@ def test_auth_enable_prevents_lockout_and_up_works_without_permissions(local: Lo
     asyncio.run(eventually(are_healthy, "all nodes report their status without a login"))
 
 
+@pytest.mark.rotated
 def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
     """This test must run last, because it reconfigures the module's cluster."""
     another = "export KVORUM_TLS_CA=/nowhere/ca.pem KVORUM_TLS_CERTIFICATE=/nowhere/ann.pem"
@@ -188,6 +189,7 @@ def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
     assert "3 nodes; nobody joined" in local.shell(f"kvorum member remove n4 && {grow}")
 
 
+@pytest.mark.rotated
 def test_user_with_a_certificate_can_use_a_restored_local_cluster(tmp_path: Path) -> None:
     restore = Section("backup.md", "Restore for a trial")
     port = free_ports(2)[0]

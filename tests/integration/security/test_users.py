@@ -213,6 +213,7 @@ async def test_audit_log_records_logins_rejections_and_operations(tmp_path: Path
     assert PASSWORD not in log.read_text()
 
 
+@pytest.mark.rotated
 async def test_survivor_reports_status_and_keeps_users_after_recovery(
     tmp_path: Path,
 ) -> None:

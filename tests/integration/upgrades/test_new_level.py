@@ -142,6 +142,7 @@ def old_backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.rotated(after=1)
 def test_restore_of_an_old_backup_has_the_highest_level(partitions, old_backup, tmp_path):
     data, (port,) = tmp_path / "data", free_ports(1)
     options = ("--data", data, "--base-port", port, "--partitions", partitions, "--accept-loss")

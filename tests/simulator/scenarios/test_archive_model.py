@@ -13,7 +13,7 @@ def test_restores_and_reverts_match_the_model(seed):
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-@pytest.mark.rotated(after=3)
+@pytest.mark.rotated(after=1)
 def test_model_detects_mutant(mutant, monkeypatch):
     mutant.plant(monkeypatch)
     with pytest.raises(AssertionError, match=mutant.violation):

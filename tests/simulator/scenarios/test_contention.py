@@ -25,6 +25,7 @@ async def add_one(t):
 
 
 @pytest.mark.parametrize("namespace", [None, "team"])
+@pytest.mark.rotated(after=1)
 def test_every_client_on_one_key_commits_within_two_queue_lengths(namespace):
     clients, waits = 24, []
 
@@ -308,7 +309,7 @@ def test_function_whose_scans_stay_valid_runs_once_despite_contended_writes():
 
 
 @pytest.mark.parametrize(("is_fenced", "writers"), [(False, 1), (True, 1), (False, 4)])
-@pytest.mark.rotated(after=2)
+@pytest.mark.rotated(after=1)
 def test_write_is_applied_before_the_next_slow_reservation(is_fenced, writers):
     seconds = []
 

@@ -83,6 +83,7 @@ def test_steady_shared_increments_starve_no_other_request():
 
 
 @pytest.mark.parametrize("plain_group", [1, 4])
+@pytest.mark.rotated(after=1)
 def test_scan_checks_every_changed_partition_for_transactions(plain_group):
     async def program(kv):
         keys = [f"bank/{number}" for number in range(30)]
@@ -234,6 +235,7 @@ def test_transactions_resume_as_soon_as_a_reader_releases_its_range():
 
 
 @pytest.mark.parametrize("minimum", [None, -(10**9)])
+@pytest.mark.rotated(after=1)
 def test_plain_count_in_a_contended_transaction_does_not_wait_for_it(minimum):
     async def program(kv):
         async def work(seed):

@@ -346,6 +346,7 @@ def test_member_with_empty_disk_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("has_restarted", [False, True])
+@pytest.mark.rotated(after=1)
 def test_member_with_outdated_disk_is_rejected(has_restarted: bool) -> None:
     """A node starts from an old copy of its disk, and its peers must detect that.
 

@@ -34,7 +34,7 @@ async def assert_frozen(kv):
 
 
 @pytest.mark.parametrize("seed", range(12))
-@pytest.mark.rotated(after=3)
+@pytest.mark.rotated(after=1)
 def test_final_backup_has_every_acknowledged_write_and_whole_transactions(seed):
     site = Site(seed, partitions=(1, 3, 4)[seed % 3], nodes=3, replicas=3)
     chance = random.Random(seed)

@@ -79,6 +79,7 @@ def test_build_deletes_its_temporary_directory(mode: str, tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
+@pytest.mark.rotated
 def test_type_check_of_the_build_ignores_an_installed_older_client(tmp_path: Path) -> None:
     """mypyc compiles only code that passes mypy, also when pip is upgrading another release."""
     installed = tmp_path / "site/kvorum"

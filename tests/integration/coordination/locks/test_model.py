@@ -29,6 +29,7 @@ def test_generated_script_follows_the_rules(clusters, seed):
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.rotated(after=3)
 def test_model_detects_mutant(clusters, monkeypatch, mutant):
     mutant.plant(monkeypatch)
     with pytest.raises(Violation, match=mutant.violation):

@@ -79,6 +79,7 @@ async def exit_code(process):
 
 
 @pytest.mark.parametrize("kind", ["blocking", "async"])
+@pytest.mark.rotated(after=1)
 async def test_every_job_is_done_once_through_sigterm_a_failover_and_an_outage(tmp_path, kind):
     names = []
 

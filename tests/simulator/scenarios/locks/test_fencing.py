@@ -11,6 +11,7 @@ from tests.simulator.scenarios.run import report_of
 
 @pytest.mark.parametrize("partitions", [1, 4])
 @pytest.mark.parametrize("scenario", [Fencing, Pipeline])
+@pytest.mark.rotated(after=1)
 def test_scenario_fails_only_without_fences(scenario, partitions):
     def profile(options):
         return replace(options, partitions=partitions)

@@ -71,6 +71,7 @@ def run(scenario: Callable[[Holder], Awaitable[None]], **options) -> None:
 
 @pytest.mark.parametrize("fault", ["crash", "pause"])
 @pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.rotated(after=1)
 def test_lock_survives_a_failover_while_new_connections_stall(nodes: int, fault: str) -> None:
     async def scenario(holder: Holder) -> None:
         async with holder.kv.lock("job", ttl=TTL) as lock:

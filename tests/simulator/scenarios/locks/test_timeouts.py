@@ -20,6 +20,7 @@ LOCKS = {
 
 @pytest.mark.parametrize("timeout", [0, 0.03])
 @pytest.mark.parametrize("kind", LOCKS)
+@pytest.mark.rotated(after=1)
 def test_waiters_that_time_out_in_succession_do_not_keep_a_lock_idle(kind, timeout) -> None:
     holders = []
     tokens = []

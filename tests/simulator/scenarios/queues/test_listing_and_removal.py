@@ -48,6 +48,7 @@ def test_listing_and_clearing_span_pages():
 
 
 @pytest.mark.parametrize("state", [None, "waiting", "running", "delayed", "blocked", "failed"])
+@pytest.mark.rotated(after=2)
 def test_clear_of_a_mixed_queue_leaves_the_keys_that_single_removals_leave(state):
     async def fill(queue):
         generator = random.Random(1)
