@@ -1,14 +1,10 @@
 """A cluster with TLS and auth enabled, and users with one permission each or none."""
 
 import contextlib
-import functools
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from kvorum import TLS, AsyncClient
-from kvorum._cluster.members import _change
-from kvorum_proto.command_pb2 import AddUser, Submission
-from kvorum_proto.credentials.passwords import hash_password
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.types import CATALOG_GROUP
 from tests.kit.certificates import Authority
@@ -16,15 +12,6 @@ from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, Location
 
 PASSWORD = "correct horse"
 CAPABILITIES = ("members", "backup", "users", "status")
-
-
-_hashed = functools.cache(hash_password)
-
-
-async def _add_user(kv: AsyncClient, name: str, role: str) -> None:
-    """Add a user with PASSWORD. `kv.add_user` would hash it again, which costs a second in all."""
-    user = AddUser(name=name, roles=[role], password=_hashed(PASSWORD))
-    await _change(kv._caller, Submission(add_user=user), None)
 
 
 class GuardedCluster(Cluster):
@@ -85,16 +72,17 @@ class GuardedCluster(Cluster):
         """Create the users and roles, enable auth, and wait until every node enforces it."""
         async with self.certified("root") as kv:
             await kv.add_role("everything")
+            # The leader creates the token signing key while the further passwords are hashed.
             for name in (*CAPABILITIES, "nothing", "team"):
                 await kv.add_role(name)
-                await _add_user(kv, name, role=name)
+                await kv.add_user(name, password=PASSWORD, roles=[name])
             for name in CAPABILITIES:
                 await kv.grant(name, capabilities=[name])
             await kv.grant("team", prefix="team/", read=True, write=True)
             await kv.grant(
                 "everything", everything=True, read=True, write=True, capabilities=CAPABILITIES
             )
-            await _add_user(kv, "root", role="everything")
+            await kv.add_user("root", password=PASSWORD, roles=["everything"])
             await kv.enable_auth()
             await kv.put("ready", "yes")
         await self.caught_up(CATALOG_GROUP)
