@@ -169,6 +169,7 @@ def test_auth_enable_prevents_lockout_and_up_works_without_permissions(local: Lo
 @pytest.mark.rotated
 def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
     """This test must run last, because it reconfigures the module's cluster."""
+    in_shell(f". '{local.data}/client.env' && kvorum put greeting hello")
     another = "export KVORUM_TLS_CA=/nowhere/ca.pem KVORUM_TLS_CERTIFICATE=/nowhere/ann.pem"
     assert "4 nodes" in in_shell(f"{another}; kvorum grow 4 --data '{local.data}'")
     refused = up(local.data, "--no-tls")
