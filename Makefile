@@ -206,7 +206,7 @@ oldest: .venv-oldest/.installed ## Test a compiled kvorum with the oldest depend
 # The ignored tests run a node in their own process.
 .PHONY: newest
 newest: $(INSTALLED) .venv-newest/.installed ## Test the client library, the CLI and the plugin on NEWEST_PYTHON=python3.15, with nodes from .venv
-	@$(BIN)/mypy --python-version 3.15 --enable-error-code deprecated -p kvorum -p kvorum_cli -p kvorum_pytest
+	@$(BIN)/mypy --python-version 3.15 --enable-error-code deprecated
 	@NODE_PYTHON="$(CURDIR)/$(BIN)/python" PATH="$(CURDIR)/$(BIN):$$PATH" .venv-newest/bin/pytest \
 	  --tier=newest --ignore=tests/unit/client/test_observability.py --numprocesses auto --dist loadfile $(ARGS)
 

@@ -9,7 +9,7 @@ import kvorum
 def main():
     with kvorum.Client(namespace="billing", timeout=60) as kv:
         count = 0
-        while not select.select([sys.stdin], [], [], 0.1)[0]:
+        while not select.select([sys.stdin], [], [], 0.02)[0]:
             with kv.lock("invoices", ttl=60):
                 count += 1
                 assert kv.counter("invoices").add(1) == count

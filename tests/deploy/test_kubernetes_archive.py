@@ -104,7 +104,6 @@ def write_container(workload: Any, file: Path, **volumes: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.rotated
 def test_jobs_restore_the_archive_of_the_deployment(
     resources: dict[tuple[str, str], Any], tmp_path: Path
 ) -> None:

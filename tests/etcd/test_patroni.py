@@ -243,7 +243,6 @@ async def check_loss_of_quorum(cluster: Cluster, database: Database) -> None:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.rotated
 async def test_patroni_has_one_primary_through_failures(tmp_path):
     require_packages(), require_postgresql()
     async with (

@@ -12,7 +12,6 @@ PARTS = [ORDER[first : first + PART_LENGTH] for first in range(0, len(ORDER), PA
 pytestmark = pytest.mark.timeout(600)
 
 
-@pytest.mark.rotated
 async def test_restore_after_new_node_and_new_ca_keeps_application_correct(tmp_path):
     await live(tmp_path, SEED, ["add_node", "change_ca", "restore_backup"])
 
