@@ -66,7 +66,9 @@ settings.load_profile("kvorum")
 def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
-    """Run tests marked ``uvloop`` on uvloop, the event loop that nodes use."""
+    """Select the event loops by the marks of a test. Marks of its parameters are not visible."""
+    if item.get_closest_marker("both_loops"):
+        return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
     if item.get_closest_marker("uvloop"):
         return {"uvloop": uvloop.new_event_loop}
     return {"asyncio": asyncio.new_event_loop}

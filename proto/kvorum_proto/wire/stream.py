@@ -247,6 +247,11 @@ class Stream(asyncio.Protocol):
         self._transport.abort()
         await asyncio.shield(self.lost)
 
+    def abandon(self) -> None:
+        """Close the transport of a failed connection attempt, if the attempt has created one."""
+        if hasattr(self, "_transport"):
+            self._transport.abort()
+
     # --- asyncio.Protocol callbacks ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -429,20 +434,15 @@ async def dial(
     With `tls`, the peer's certificate must match `server_name`, which defaults to the host and may
     be ANY_NODE, and `on_connect` is called between the TCP connection and the TLS handshake.
     """
-    transport, stream = await _connect(
-        address,
-        lambda: Stream(frame_bytes_max=frame_bytes_max, preamble=ANSWER),
-        tls,
-        server_name,
-        on_connect,
-    )
+    stream = Stream(frame_bytes_max=frame_bytes_max, preamble=ANSWER)
+    transport = await _connect(address, stream, tls, server_name, on_connect)
     transport.write(OPENING % f"{method} {token}".rstrip().encode())
     return stream
 
 
 async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
     """Return the names in the verified certificate of `address`. Raise StreamBroken."""
-    transport, _ = await _connect(address, asyncio.Protocol, tls, server_name)
+    transport = await _connect(address, Stream(), tls, server_name)
     names = names_in(transport.get_extra_info("peercert"))
     transport.abort()
     return names
@@ -450,7 +450,7 @@ async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
 
 async def accepts_connections(address: str) -> bool:
     try:
-        transport, _ = await _connect(address, asyncio.Protocol, None, "")
+        transport = await _connect(address, Stream(), None, "")
     except StreamBroken:
         return False
     transport.abort()
@@ -465,20 +465,20 @@ async def speaks_tls(address: str) -> bool:
     context.verify_mode = ssl.CERT_NONE
     try:
         security = {"ssl": context, "server_hostname": host.strip("[]")}
-        transport, _ = await _reach(host.strip("[]"), int(port), asyncio.Protocol, security)
+        transport = await _reach(host.strip("[]"), int(port), Stream(), security)
     except OSError:
         return False
     transport.abort()
     return True
 
 
-async def _connect[AnyProtocol: asyncio.BaseProtocol](
+async def _connect(
     address: str,
-    make: Callable[[], AnyProtocol],
+    stream: Stream,
     tls: Tls | None,
     server_name: str,
     on_connect: Callable[[], None] = lambda: None,
-) -> tuple[asyncio.Transport, AnyProtocol]:
+) -> asyncio.Transport:
     """Raise StreamBroken if the connection fails or the server's certificate is rejected."""
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
@@ -492,7 +492,7 @@ async def _connect[AnyProtocol: asyncio.BaseProtocol](
             "ssl_shutdown_timeout": LEAVE_SECONDS_MAX,
         }
     try:
-        transport, protocol = await _reach(host, int(port), make, security, on_connect)
+        transport = await _reach(host, int(port), stream, security, on_connect)
     except OSError as error:
         clause = _clause(error)
         if clause == TLS_NOT_SUPPORTED:
@@ -504,16 +504,16 @@ async def _connect[AnyProtocol: asyncio.BaseProtocol](
             "the server's certificate is not a node certificate: it has no DNS name of the form "
             "NAME.node.kvorum.internal; give that server a certificate from 'kvorum cert node NAME'"
         )
-    return transport, protocol
+    return transport
 
 
-async def _reach[AnyProtocol: asyncio.BaseProtocol](
+async def _reach(
     host: str,
     port: int,
-    make: Callable[[], AnyProtocol],
+    stream: Stream,
     security: dict[str, Any],
     on_connect: Callable[[], None] = lambda: None,
-) -> tuple[asyncio.Transport, AnyProtocol]:
+) -> asyncio.Transport:
     """Connect to the first address of `host` that responds. Raise OSError if none does.
 
     `security` holds the TLS arguments of ``create_connection``, and is empty without TLS.
@@ -526,7 +526,8 @@ async def _reach[AnyProtocol: asyncio.BaseProtocol](
             # This does not block, because `host` is an IP address.
             found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         else:
-            return await loop.create_connection(make, host, port)
+            transport, _ = await loop.create_connection(lambda: stream, host, port)
+            return transport
         delay = NEXT_ADDRESS_SECONDS if len(found) > 1 else None
         connection = await start_connection(found, happy_eyeballs_delay=delay)
     on_connect()
@@ -536,7 +537,14 @@ async def _reach[AnyProtocol: asyncio.BaseProtocol](
     if not isinstance(loop, asyncio.BaseEventLoop):  # uvloop
         connection = _UvloopSocket(fileno=connection.detach())
     async with stepped_timeout(TLS_SECONDS_MAX):
-        return await loop.create_connection(make, sock=connection, **security)
+        try:
+            transport, _ = await loop.create_connection(lambda: stream, sock=connection, **security)
+        except asyncio.CancelledError:
+            # At the end of the handshake, uvloop may close the socket but not the TLS transport,
+            # which would write to that socket and log an error.
+            stream.abandon()
+            raise
+    return transport
 
 
 class _UvloopSocket(socket.socket):

@@ -10,7 +10,7 @@ import struct
 import pytest
 import uvloop
 
-from kvorum_proto.wire.stream import _reach
+from kvorum_proto.wire.stream import Stream, _reach
 from tests.kit.cluster import free_ports
 
 
@@ -24,7 +24,7 @@ def test_reset_before_tls_handshake_closes_no_other_descriptor(new_loop):
 
     async def dial_and_reuse_descriptor():
         with pytest.raises(ConnectionError) as failure:
-            await _reach(*listener.getsockname(), asyncio.Protocol, security, reset)
+            await _reach(*listener.getsockname(), Stream(), security, reset)
         others = [os.open(os.devnull, os.O_RDONLY) for _ in range(32)]
         del failure  # its traceback kept the socket object alive
         return others

@@ -2,6 +2,10 @@
 
 import asyncio
 import contextlib
+import gc
+import select
+import socket
+import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -22,10 +26,7 @@ from kvorum_proto.wire.stream import (
 )
 from tests.kit.certificates import Authority
 
-pytestmark = pytest.mark.parametrize(
-    "loop",
-    [pytest.param("asyncio"), pytest.param("uvloop", marks=pytest.mark.uvloop)],
-)
+pytestmark = pytest.mark.both_loops
 
 
 class Accepted:
@@ -45,7 +46,6 @@ class PreambleProtocol(asyncio.Protocol):
         self._transport: asyncio.Transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
         self._transport = transport
 
     def data_received(self, data: bytes) -> None:
@@ -92,7 +92,7 @@ def client(authority: Authority) -> Tls:
     return Tls(TlsFiles(ca=authority.ca))
 
 
-async def test_frames_and_final_status_are_delivered(loop: str, authority: Authority) -> None:
+async def test_frames_and_final_status_are_delivered(authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=client(authority), token="abc")
         other = await accepted.streams.get()
@@ -114,7 +114,7 @@ async def _write(stream: Stream, frames: list[bytes]) -> None:
         await stream.write(frame)
 
 
-async def test_simultaneous_close_completes(loop: str, authority: Authority) -> None:
+async def test_simultaneous_close_completes(authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=client(authority))
         other = await accepted.streams.get()
@@ -125,7 +125,7 @@ async def test_simultaneous_close_completes(loop: str, authority: Authority) -> 
         assert other.lost.done()
 
 
-async def test_rejection_reaches_sender_during_write(loop: str, authority: Authority) -> None:
+async def test_rejection_reaches_sender_during_write(authority: Authority) -> None:
     """An oversized frame is rejected while most of it is still in flight."""
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=client(authority))
@@ -141,7 +141,7 @@ async def test_rejection_reaches_sender_during_write(loop: str, authority: Autho
         await stream.close()
 
 
-async def test_server_certificate_must_match_server_name(loop: str, authority: Authority) -> None:
+async def test_server_certificate_must_match_server_name(authority: Authority) -> None:
     tls = Tls(authority.node("n3"))
     async with serving(authority.node("n1", ["db1"])) as (address, _):
         for name in (node_host("n1"), "db1", ANY_NODE):
@@ -163,7 +163,7 @@ async def test_server_certificate_must_match_server_name(loop: str, authority: A
 
 
 async def test_invalid_server_certificate_reports_reason(
-    loop: str, authority: Authority, tmp_path: Path
+    authority: Authority, tmp_path: Path
 ) -> None:
     tls = client(authority)
     foreign = Authority(tmp_path / "other")
@@ -176,7 +176,7 @@ async def test_invalid_server_certificate_reports_reason(
                 await dial(address, "Test/Echo", tls=tls)
 
 
-async def test_tls_plaintext_mismatch_is_reported(loop: str, authority: Authority) -> None:
+async def test_tls_plaintext_mismatch_is_reported(authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, _):
         stream = await dial(address, "Test/Echo")
         with pytest.raises(StreamBroken):
@@ -209,7 +209,7 @@ async def foreign_server(response: bytes) -> AsyncIterator[str]:
 
 
 async def test_rejected_client_certificate_is_reported(
-    loop: str, authority: Authority, tmp_path: Path
+    authority: Authority, tmp_path: Path
 ) -> None:
     foreign = Authority(tmp_path / "other").user("ann")
     for files, reason in (
@@ -225,7 +225,7 @@ async def test_rejected_client_certificate_is_reported(
             await stream.close()
 
 
-async def test_server_reads_user_from_client_certificate(loop: str, authority: Authority) -> None:
+async def test_server_reads_user_from_client_certificate(authority: Authority) -> None:
     async with serving(authority.node("n1")) as (address, accepted):
         stream = await dial(address, "Test/Echo", tls=Tls(authority.user("ann")))
         other = await accepted.streams.get()
@@ -233,7 +233,7 @@ async def test_server_reads_user_from_client_certificate(loop: str, authority: A
         await stream.close()
 
 
-async def test_grpc_stream_supports_tls(loop: str, authority: Authority, tmp_path: Path) -> None:
+async def test_grpc_stream_supports_tls(authority: Authority, tmp_path: Path) -> None:
     seen: list[str] = []
 
     async def echo(_: object, context: grpc.aio.ServicerContext[bytes, bytes]) -> None:
@@ -272,3 +272,46 @@ async def test_grpc_stream_supports_tls(loop: str, authority: Authority, tmp_pat
             await grpc_stream.dial(address, "Test/Echo")
     finally:
         await server.stop(None)
+
+
+CONNECTS = {
+    "dial": lambda address, tls: dial(address, "Test/Echo", tls=tls),
+    "names_at": stream_module.names_at,
+    "speaks_tls": lambda address, _: stream_module.speaks_tls(address),
+}
+
+
+@pytest.mark.parametrize("connect", CONNECTS)
+async def test_cancellation_at_the_end_of_a_handshake_logs_nothing(
+    connect: str, authority: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A busy event loop can receive the server's reply in the iteration that has sent the hello."""
+    loop = asyncio.get_running_loop()
+    context = Tls(authority.node("n1")).server()
+    with contextlib.ExitStack() as sockets:
+        listening = sockets.enter_context(socket.create_server(("127.0.0.1", 0)))
+        address = f"127.0.0.1:{listening.getsockname()[1]}"
+        connecting = asyncio.create_task(CONNECTS[connect](address, client(authority)))
+        accepted = []
+
+        def reply_and_cancel() -> None:
+            if select.select([listening], [], [], 0)[0]:
+                accepted.append(sockets.enter_context(listening.accept()[0]))
+            if not connecting.cancelling() and select.select(accepted, [], [], 0)[0]:
+                accepted[0].setblocking(False)
+                server = context.wrap_socket(
+                    accepted[0], server_side=True, do_handshake_on_connect=False
+                )
+                with pytest.raises(ssl.SSLWantReadError):
+                    sockets.enter_context(server).do_handshake()
+                connecting.cancel()
+
+        # The socket is always writable, so the call comes after the tasks of every iteration.
+        writable, _ = map(sockets.enter_context, socket.socketpair())
+        loop.add_writer(writable, loop.call_soon, reply_and_cancel)
+        with pytest.raises(asyncio.CancelledError):
+            await connecting
+        loop.remove_writer(writable)
+        await asyncio.sleep(0)
+    gc.collect()  # An unclosed transport issues a ResourceWarning, which fails the test.
+    assert caplog.text == ""
