@@ -72,8 +72,9 @@ async def soak(directory: Path, seconds: float, size: str) -> None:
         finally:
             cluster.end()
         for log in directory.glob("*.log"):
-            if count := log.read_bytes().count(b"Task exception was never retrieved"):
-                failures.append(f"{log.name} reports {count} unhandled task exceptions")
+            for error in ("Task exception was never retrieved", "Fatal error on"):
+                if count := log.read_bytes().count(error.encode()):
+                    failures.append(f"{log.name} contains {error!r} {count} times")
         now = time.monotonic_ns()
         for text in (*failures, *cluster.logged_errors()):
             recorder.add(Note("violation", "cluster", now, now, text))
