@@ -436,6 +436,7 @@ class NodeCore:
     def _run_housekeeping(self, now: float) -> None:
         manager = self.manager
         self.absences.update(manager.peers, now)
+        self.peers.close_removed(now)
         unrecorded = self.backups.unrecorded(manager.directory.catalog, self._wall_us / 1e6)
         manager.record_backups(unrecorded)
         manager.renew_tokens(manager.access.take_renewals(self.config.token_lifetime_ms // 1000))

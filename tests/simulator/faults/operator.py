@@ -98,10 +98,15 @@ class Operator:
         if self._tasks:
             return f"unfinished membership changes: {[task.name for task in self._tasks]}"
         roster = self._cluster.roster()
-        lost = [] if roster is None else self._lost(roster)
-        return (
-            f"lost members that were not replaced: {[info.name for info in lost]}" if lost else ""
-        )
+        if roster is None:
+            return ""
+        if lost := self._lost(roster):
+            return f"lost members that were not replaced: {[info.name for info in lost]}"
+        for node in self._cluster.members:
+            if node.manager is not None and (removed := node.manager.peers & roster.removed.keys()):
+                names = sorted(roster.removed[identity].name for identity in removed)
+                return f"{node.name} is still connected to the removed nodes {names}"
+        return ""
 
     # --- Roster queries ---
 

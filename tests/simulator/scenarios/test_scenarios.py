@@ -71,6 +71,12 @@ def test_address_of_node_that_its_peers_reject_leads_to_a_member() -> None:
     assert not outcome.failure, outcome.details
 
 
+@pytest.mark.rotated
+def test_node_that_is_removed_before_it_has_a_replica_does_not_stay_connected() -> None:
+    outcome = run_one(2001025, scenario="election")
+    assert not outcome.failure, outcome.details
+
+
 def test_a_seed_gives_the_same_run_twice() -> None:
     first, second = run_scenario("lock", 2), run_scenario("lock", 2)
     assert first.trace.lines == second.trace.lines
